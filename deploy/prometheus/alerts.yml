@@ -178,6 +178,18 @@ groups:
         annotations:
           summary: "`quorlock exporter` cannot check the nodes: the alert about unfit nodes is off"
           runbook: "The exporter's page says why, under Findings. So does `quorlock doctor` from its host."
+      # A job that has never succeeded counts from its first start. No page, because a job may pause on weekends.
+      - alert: QuorlockJobOverdue
+        expr: >-
+          time() - (quorlock_exporter_job_last_success_timestamp_seconds or quorlock_exporter_job_first_start_timestamp_seconds)
+          > 2 * quorlock_exporter_job_period_seconds
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the job {{ $labels.resource }} has had no success in two periods"
+          runbook: >-
+            `quorlock jobs` and `quorlock show NAME` say what became of its last run. If the job is retired, run
+            `quorlock jobs --forget NAME`.
       - alert: QuorlockLockNeverEnds
         expr: quorlock_exporter_leaked_locks{kind=~"no_expiry|wrong_type"} > 0
         for: 15m

@@ -393,6 +393,57 @@ tests:
                 docs/reference/nodes.md#memory gives the sizing.
 
   - interval: 1m
+    name: an hourly job is overdue two hours after its last success or its first start, until it is forgotten
+    input_series:
+      # Succeeds after an hour, then stops, and is forgotten after four hours.
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="stopped"}'
+        values: _x60 3600x180 stale
+      - series: 'quorlock_exporter_job_first_start_timestamp_seconds{resource="stopped"}'
+        values: 0x240 stale
+      - series: 'quorlock_exporter_job_period_seconds{resource="stopped"}'
+        values: 3600x240 stale
+      # Succeeds for the first time after four hours.
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="failing"}'
+        values: _x240 14400x20
+      - series: 'quorlock_exporter_job_first_start_timestamp_seconds{resource="failing"}'
+        values: 0x260
+      - series: 'quorlock_exporter_job_period_seconds{resource="failing"}'
+        values: 3600x260
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="healthy"}'
+        values: 0x59 3600x59 7200x59 10800x59 14400x20
+      - series: 'quorlock_exporter_job_first_start_timestamp_seconds{resource="healthy"}'
+        values: 0x260
+      - series: 'quorlock_exporter_job_period_seconds{resource="healthy"}'
+        values: 3600x260
+    alert_rule_test:
+      - {eval_time: 2h, alertname: QuorlockJobOverdue}
+      - eval_time: 3h
+        alertname: QuorlockJobOverdue
+        exp_alerts:
+          - exp_labels: {resource: failing, severity: ticket}
+            exp_annotations:
+              summary: "the job failing has had no success in two periods"
+              runbook: >-
+                `quorlock jobs` and `quorlock show NAME` say what became of its last run. If the job is retired, run
+                `quorlock jobs --forget NAME`.
+      - eval_time: 190m
+        alertname: QuorlockJobOverdue
+        exp_alerts:
+          - exp_labels: {resource: failing, severity: ticket}
+            exp_annotations:
+              summary: "the job failing has had no success in two periods"
+              runbook: >-
+                `quorlock jobs` and `quorlock show NAME` say what became of its last run. If the job is retired, run
+                `quorlock jobs --forget NAME`.
+          - exp_labels: {resource: stopped, severity: ticket}
+            exp_annotations:
+              summary: "the job stopped has had no success in two periods"
+              runbook: >-
+                `quorlock jobs` and `quorlock show NAME` say what became of its last run. If the job is retired, run
+                `quorlock jobs --forget NAME`.
+      - {eval_time: 242m, alertname: QuorlockJobOverdue}
+
+  - interval: 1m
     name: targets that are down are missed under any job's name, for as long as they are down
     input_series:
       - series: 'up{job="pods",instance="program:1"}'
