@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{assert_kept, tell};
 use crate::operating::exporter::{exporter, get};
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, ends};
 use crate::testbed;
 
 /// Returns the type of each metric that has a sample, and the names of its labels.
@@ -44,6 +44,7 @@ async fn metrics_and_routes_are_unchanged() {
     let [first, second, third] = testbed.nodes() else {
         unreachable!("there are three")
     };
+    ends(&testbed.urls(), "run --once-per day report -- true", 0).await;
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
     let lease = acquire_on_all(&redlock, "held").await;
     // Without the third node, each round needs the answers of both others.

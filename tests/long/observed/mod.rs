@@ -23,7 +23,7 @@ use quorlock::Redlock;
 use quorlock::testbed::{Data, Testbed};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::process::Child;
-use tool::{Exporter, quorlock};
+use tool::{Exporter, quorlock, run_job};
 
 const SERVICE: &str = "QUORLOCK_OBSERVED_SERVICE";
 const SERVICE_TTL: Duration = Duration::from_secs(5);
@@ -74,6 +74,7 @@ async fn panels_have_data_and_alerts_fire_and_end() {
         .set_guard_window(SERVICE_TTL)
         .await
         .unwrap();
+    run_job(&urls).await;
     let services: Vec<(SocketAddr, Child)> = (0..3).map(|_| start_service(&urls)).collect();
     let services_at: Vec<SocketAddr> = services.iter().map(|(address, _)| *address).collect();
     let exporter = Exporter::start(&urls).await;

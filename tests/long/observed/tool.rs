@@ -21,6 +21,13 @@ pub(crate) async fn quorlock(urls: &[String], arguments: &[&str]) -> serde_json:
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
+/// Runs a scheduled job, which leaves a record for the exporter.
+pub(crate) async fn run_job(urls: &[String]) {
+    let job = ["run", "--once-per", "day", "report", "--", "true"];
+    let output = command(urls, &job).output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
 pub(crate) struct Exporter {
     pub(crate) address: SocketAddr,
     _process: Child,

@@ -12,7 +12,7 @@ use crate::exit;
 /// Serve metrics of the nodes and their locks for Prometheus, and a page for people
 ///
 /// /metrics has the metrics (docs/reference/metrics.md), /healthz answers 200 if a quorum of nodes gives locks and 503 if not, / is a page
-/// with nodes, findings and locks. They show no password and no owner token.
+/// with nodes, findings, locks and scheduled jobs. They show no password and no owner token.
 ///
 /// Reads the nodes on request, at most once every five seconds. During a long listing of locks, serves the previous one.
 /// Once a minute, runs the checks of `quorlock doctor`. Takes only its trial lock; writes keys that expire within ten seconds. Ends with
