@@ -55,6 +55,8 @@ pub(super) struct Server {
     pub(super) shard: Option<usize>,
     /// The replication ID of the former master if the server is a promoted replica, and otherwise zero.
     pub(super) former_master: u64,
+    /// Changes only the role that the server reports.
+    pub(super) is_replica: bool,
     pub(super) replicas: usize,
     pub(super) has_backlog: bool,
     /// When the process started, in microseconds of its clock. If `None`, the server reports a day's uptime.
@@ -86,6 +88,7 @@ impl Server {
             run_id,
             shard: None,
             former_master: 0,
+            is_replica: false,
             replicas: 0,
             has_backlog: false,
             started_at: None,
@@ -120,6 +123,7 @@ impl Server {
             .started_at
             .map_or(86_400, |start| self.keyspace.now / 1_000_000 - start / 1_000_000);
         let backlog = u8::from(self.has_backlog);
+        let role = if self.is_replica { "slave" } else { "master" };
         // From version 7 on, a cluster's clients use sharded channels, which this server lacks.
         let version = if self.shard.is_some() { "6.2.14" } else { "7.0.15" };
         self.keyspace.info = [
@@ -139,7 +143,7 @@ impl Server {
             (
                 "replication",
                 format!(
-                    "role:master\r\nconnected_slaves:{replicas}\r\nmaster_replid2:{former_master:040x}\r\n\
+                    "role:{role}\r\nconnected_slaves:{replicas}\r\nmaster_replid2:{former_master:040x}\r\n\
                      repl_backlog_active:{backlog}"
                 ),
             ),
