@@ -578,6 +578,10 @@ impl NodeConfig {
         self
     }
 
+    pub(crate) fn has_credentials_provider(&self) -> bool {
+        self.credentials.is_some()
+    }
+
     /// Returns a copy that logs in with the last accepted credentials, if they are valid, and calls no
     /// provider.
     pub(crate) fn with_accepted_credentials(&self) -> NodeConfig {
