@@ -6,6 +6,7 @@ mod fail_overs;
 mod fencing;
 mod groups;
 mod identity;
+mod moved_address;
 mod node;
 mod parking;
 mod partitions;

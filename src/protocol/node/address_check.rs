@@ -1,7 +1,8 @@
 //! Decides when a client dials a node's address again, and what the server that answers there means (M9).
 //!
 //! A proxy or a load balancer may keep the open connections on an old master, while new ones reach a promoted
-//! standby. Nothing on the open connections shows that, except that the master has lost a replica.
+//! standby. Nothing on the open connections shows that, except that the master has lost a replica. A new client
+//! cannot see an earlier loss, so it checks any master that has had replicas.
 //!
 //! A replica that merely restarts can look the same for some seconds, because it comes up as a master. So can a
 //! standby that is promoted by a restart. Only time tells the two apart, so the address is *in doubt* meanwhile:
@@ -62,7 +63,7 @@ pub(crate) struct Reached {
 
 /// What is known about one node's address. It outlasts a connection, because the next one may still lead to the
 /// old master.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct AddressCheck {
     /// The master's process, to which all other fields refer.
     run_id: Arc<str>,
@@ -74,6 +75,8 @@ pub(crate) struct AddressCheck {
     /// When the last heartbeat began that has dialled. One heartbeat may ask a node several times.
     last_dial: Option<Uptime>,
     was_started: bool,
+    /// Whether the number of replicas has fallen between two heartbeats.
+    has_seen_loss: bool,
     /// A time before the loss of the replica. `None` if the client has connected only afterwards.
     lost_after: Option<Uptime>,
     /// For each restarted master that this check has found: from when the client leaves for it.
@@ -82,9 +85,9 @@ pub(crate) struct AddressCheck {
 }
 
 /// Why heartbeats dial, and since when.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Dialling {
-    /// The master has a backlog, but no replica.
+    /// The master has a backlog, so it may have lost a replica before the client has counted them.
     AfterBacklog(Uptime),
     /// The master has lost a replica, or a dial has found a restarted master.
     AfterLoss(Uptime),
@@ -99,7 +102,7 @@ impl Dialling {
     }
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Doubt {
     /// When a dial last found a restarted master.
     since: Uptime,
@@ -112,6 +115,12 @@ impl AddressCheck {
         self.doubt.is_some()
     }
 
+    /// Returns whether a dial that reaches `server` shows nothing, like one that fails. A balancer may spread
+    /// its connections over a healthy master and its replicas.
+    pub(crate) fn ignores(&self, server: &Reached) -> bool {
+        !server.is_master && self.replicas > 0 && !self.has_seen_loss
+    }
+
     /// Returns whether this heartbeat must dial the address again.
     pub(crate) fn must_dial(&mut self, reading: Reading, now: Uptime, windows: Windows) -> bool {
         if self.run_id != reading.run_id {
@@ -120,10 +129,10 @@ impl AddressCheck {
                 ..AddressCheck::default()
             };
         }
-        let has_lost_all = reading.has_backlog && reading.replicas == 0;
         if reading.replicas < self.replicas {
+            self.has_seen_loss = true;
             self.start(Dialling::AfterLoss(now));
-        } else if has_lost_all && !self.was_started {
+        } else if reading.has_backlog && !self.was_started {
             self.start(Dialling::AfterBacklog(now));
         }
         self.replicas = reading.replicas;
@@ -168,7 +177,8 @@ impl AddressCheck {
     }
 
     fn start(&mut self, dialling: Dialling) {
-        if self.dialling.is_none() {
+        // A check that has found nothing but a backlog must not hide the time of a loss that the client sees.
+        if !matches!(self.dialling, Some(Dialling::AfterLoss(_))) {
             self.lost_after = self.counted_at;
             self.deadlines.clear();
         }
@@ -232,10 +242,10 @@ mod tests {
     }
 
     impl AddressCheck {
-        /// Returns the check of a master that had a replica at 100 s, and none at 102 s.
+        /// Returns the check of a master that had a replica at 100 s, and none at 102 s. The client is new.
         fn after_loss() -> AddressCheck {
             let mut check = AddressCheck::default();
-            assert!(!check.beat(reading(100, 1)));
+            assert!(check.beat(reading(100, 1)));
             assert!(check.beat(reading(102, 0)));
             check
         }
@@ -267,13 +277,13 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_without_a_replica_starts_one_check_for_each_process() {
+    fn any_backlog_starts_one_check_for_each_process() {
         let mut check = AddressCheck::default();
-        for run_id in ["old", "new"] {
+        for (run_id, replicas) in [("old", 0), ("new", 1), ("next", 2)] {
             let dials = [0, 29, 30, 32].map(|time| {
                 check.beat(Reading {
                     run_id: run_id.into(),
-                    ..reading(time, 0)
+                    ..reading(time, replicas)
                 })
             });
             assert_eq!(dials, [true, true, true, false]);
@@ -282,6 +292,22 @@ mod tests {
             has_backlog: false,
             ..reading(0, 0)
         }));
+    }
+
+    #[test]
+    fn only_a_replica_of_a_master_that_shows_no_loss_is_ignored() {
+        let replica = Reached {
+            is_master: false,
+            ..master("replica", 0)
+        };
+        for (counts, is_ignored) in [([1, 1], true), ([0, 1], true), ([2, 1], false), ([0, 0], false)] {
+            let mut check = AddressCheck::default();
+            for (time, replicas) in (0..).zip(counts) {
+                check.beat(reading(time, replicas));
+            }
+            assert_eq!(check.ignores(&replica), is_ignored, "{counts:?}");
+            assert!(!check.ignores(&master("new", 0)));
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::ops::Add;
 use std::time::Duration;
 
 /// A point in time, measured from the client's start. It keeps running while the machine is suspended, as the servers' clocks do.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Uptime(pub(crate) Duration);
 
 impl Uptime {

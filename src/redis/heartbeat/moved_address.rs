@@ -14,6 +14,7 @@ use crate::protocol::node::address_check::{AddressCheck, Dial, Reached, Reading,
 use crate::protocol::node::event::Event;
 use crate::protocol::node::uptime::Uptime;
 use crate::redis::admin::handle::NodeHandle;
+use crate::redis::config::node_config::NodeConfig;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::succession::read_info;
@@ -104,7 +105,8 @@ async fn leave_if_moved(
     let reached = Progress::default()
         .within(endpoint.timeout, identify(endpoint, &link))
         .await
-        .unwrap_or_default();
+        .unwrap_or_default()
+        .filter(|server| !lock(&check).ignores(server));
     let other = reached.as_ref().map(|server| server.run_id.clone());
     let other = other.filter(|run_id| run_id != link.run_id());
     if other.is_some() {
@@ -135,19 +137,33 @@ async fn leave_if_moved(
     }
 }
 
-/// Dials the socket address of `link` again. A host name that moves is followed by the node's driver.
+/// Returns the server that the address of `link` leads to now.
 async fn identify(endpoint: &Endpoint, link: &Link) -> Result<Option<Reached>, Fault> {
-    let route = Route::to(&endpoint.node, link.peer, None).await?;
+    // A provider may run a command, or ask a secret store. But a new password must not hide a move.
+    match identify_as(&endpoint.node.with_accepted_credentials(), endpoint, link).await {
+        Err(_) if endpoint.node.has_credentials_provider() => {
+            identify_as(&endpoint.node, endpoint, link).await
+        }
+        outcome => outcome,
+    }
+}
+
+/// Dials the socket address of `link` again, with the credentials of `node`. A host name that moves is
+/// followed by the node's driver.
+async fn identify_as(node: &NodeConfig, endpoint: &Endpoint, link: &Link) -> Result<Option<Reached>, Fault> {
+    let route = Route::to(node, link.peer, None).await?;
     let mut connection = route.dial(&endpoint.client_name).await?;
     let info = read_info(&mut connection).await?;
     let Some(run_id) = info.text("run_id") else {
         return Ok(None);
     };
+    let is_master = info.text("role") == Some("master");
+    let is_other_master = is_master && run_id != &**link.run_id();
     Ok(Some(Reached {
         run_id: run_id.into(),
-        is_master: info.text("role") == Some("master"),
+        is_master,
         uptime: info.number("uptime_in_seconds").map(Duration::from_secs),
-        has_run_replicaof: run_id != &**link.run_id() && has_run_replicaof(&mut connection).await,
+        has_run_replicaof: is_other_master && has_run_replicaof(&mut connection).await,
     }))
 }
 

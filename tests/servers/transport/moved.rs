@@ -1,12 +1,13 @@
 //! A node's address moves while the client connects (R1), while its connection is silent (T12), or to a promoted standby (M9).
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use common::forwarder::listen_apart;
-use common::{PATIENCE, eventually, master_with_replica, tell, unguarded};
+use common::{PATIENCE, calls, eventually, master_with_replica, tell, unguarded};
 use quorlock::node::{Fault, NodeState, Unfit};
 use quorlock::testbed::{TestNode, Testbed};
-use quorlock::{ConnectError, Redlock};
+use quorlock::{ConnectError, Credentials, CredentialsProvider, NodeConfig, Redlock};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -84,6 +85,54 @@ async fn a_client_that_connects_between_the_promotion_and_the_move_follows_the_a
     })
     .await;
     let redlock = unguarded([master.url()]).connect().await.unwrap();
+    master.proxy().unwrap().lead_to(standby.direct_addr());
+    eventually("the client has moved to the standby", async || {
+        !has_client(master).await && has_client(standby).await && is_up(&redlock, 0)
+    })
+    .await;
+}
+
+/// The password of the user `locker`, and how often a client has asked for it.
+#[derive(Default)]
+struct Vault {
+    password: &'static str,
+    calls: usize,
+}
+
+async fn rotate(testbed: &Testbed, vault: &Mutex<Vault>, password: &'static str) {
+    vault.lock().unwrap().password = password;
+    let rules = format!("ACL SETUSER locker on resetpass >{password} ~* &* +@all");
+    for node in testbed.nodes() {
+        tell(node, &Vec::from_iter(rules.split(' '))).await;
+    }
+}
+
+#[tokio::test]
+async fn dialling_again_asks_for_credentials_only_after_a_rotation_which_hides_no_move() {
+    let testbed = master_with_replica(Testbed::builder().proxies(true)).await;
+    let [master, standby] = testbed.nodes() else {
+        unreachable!()
+    };
+    let vault = Arc::new(Mutex::new(Vault::default()));
+    rotate(&testbed, &vault, "old").await;
+    let shared = vault.clone();
+    let provider = CredentialsProvider::from_fn(move || {
+        let mut vault = shared.lock().unwrap();
+        vault.calls += 1;
+        std::future::ready(Ok::<_, &str>(Credentials::user("locker", vault.password)))
+    });
+    let node = NodeConfig::from_url(&master.url()).unwrap();
+    let builder = unguarded::<&str>([]).node(node.with_credentials(provider));
+    let redlock = builder.connect().await.unwrap();
+
+    // Each dial names its connection. Redis 6 does not count subcommands.
+    let dials = async || calls(master, "client|setname").await + calls(master, "client").await;
+    let (asked, before) = (vault.lock().unwrap().calls, dials().await);
+    tell(standby, &["REPLICAOF", "NO", "ONE"]).await;
+    eventually("the client has dialled again", async || dials().await > before).await;
+    assert_eq!(vault.lock().unwrap().calls, asked);
+
+    rotate(&testbed, &vault, "new").await;
     master.proxy().unwrap().lead_to(standby.direct_addr());
     eventually("the client has moved to the standby", async || {
         !has_client(master).await && has_client(standby).await && is_up(&redlock, 0)
