@@ -115,6 +115,9 @@ impl Redlock {
     /// keep evicting keys, for instance. A Sentinel group or a cluster may be down for ten minutes, which cover its failover. A
     /// node's first connection attempt gets the whole connect timeout.
     ///
+    /// The wait also covers a guard that grows after a failover, while clients leave the old master. If they
+    /// stay there, the call fails after about a restart guard and ten seconds.
+    ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn ready(&self) -> Result<(), NotReady> {
@@ -141,6 +144,7 @@ impl Redlock {
             // A longer timeout, set once it is known when the excluded nodes will grant locks again. Counts from `started`, as `limit`
             // does.
             let mut extended_timeout = None;
+            let mut first_estimate = None;
             let mut least_timeout = READY_TIMEOUT;
             self.wait_for_late_nodes(limit).await;
             loop {
@@ -159,12 +163,12 @@ impl Redlock {
                     .collect();
                 let waited = started.elapsed();
                 let expected_total = waited.saturating_add(ready_in.unwrap_or_default());
-                // Only a restart extends the timeout a second time. Other causes, such as evictions, could recur forever.
-                let has_restarted = faults
-                    .iter()
-                    .any(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
-                if ready_in.is_some() && (has_restarted || extended_timeout.is_none()) {
-                    extended_timeout = Some(expected_total.saturating_add(READY_TIMEOUT));
+                if ready_in.is_some() {
+                    let is_early = waited < *first_estimate.get_or_insert(expected_total);
+                    let must_extend = faults.iter().any(|(_, fault)| extends_wait(fault, is_early));
+                    if must_extend || extended_timeout.is_none() {
+                        extended_timeout = Some(expected_total.saturating_add(READY_TIMEOUT));
+                    }
                 }
                 if let Some(remaining) = ready_in
                     && expected_total > limit
@@ -278,6 +282,19 @@ pub(super) fn awaits_node(health: &ClientHealth, is_late: impl Fn(&NodeStatus) -
         .nodes()
         .any(|node| node.left_out.as_ref().is_some_and(Fault::is_restart_guard));
     has_guarded_node && health.nodes().any(is_late) && health.ready_in() != Some(Duration::ZERO)
+}
+
+/// Returns whether `fault` may extend a wait once more. `is_early` holds until the wait's first estimate has
+/// passed.
+fn extends_wait(fault: &Fault, is_early: bool) -> bool {
+    match fault {
+        Fault::Restarted { .. } => true,
+        // After a failover, this time grows until the old master's clients have left (M9). With two masters
+        // behind one address, it grows forever.
+        Fault::Replaced { .. } => is_early,
+        // Other causes, such as evictions, could recur forever.
+        _ => false,
+    }
 }
 
 /// Returns whether the node is down for a reason that a restart or a failover can end, unlike a wrong password or certificate.

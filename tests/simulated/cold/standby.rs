@@ -1,33 +1,38 @@
 //! A standby is promoted, and the address moves to it. The old master stays up, and keeps its connections (M9).
 //! A replica that merely restarts looks alike for some seconds. Times are in milliseconds.
 
+use std::cell::OnceCell;
 use std::rc::Rc;
 
 use fastrand::Rng;
+use quorlock::NotReady;
 
 use super::jobs::{self, Ending, Turn};
 use super::plan::Plan;
+use super::process::ms;
 use super::world::World;
 
 const WINDOW: u64 = 30_000;
 const MASTER: usize = 0;
 const STANDBY: usize = 1;
 
-fn with_replica(seed: u64) -> World {
-    let mut world = World::new(
-        Rng::with_seed(seed),
-        Plan::without_faults(1, WINDOW),
-        Rc::default(),
-    );
-    world.nodes[MASTER].server.has_backlog = true;
-    set_replicas(&mut world, 1);
+/// Returns independent masters that never had a replica.
+fn masters(seed: u64, nodes: usize) -> World {
+    let plan = Plan::without_faults(nodes, WINDOW);
+    let mut world = World::new(Rng::with_seed(seed), plan, Rc::default());
     world.settle();
+    world
+}
+
+fn with_replicas(seed: u64, replicas: usize) -> World {
+    let mut world = masters(seed, 1);
+    set_replicas(&mut world, replicas);
     world
 }
 
 /// Returns a master with one replica, and a client that holds the lock for `hold`.
 fn with_holder(seed: u64, hold: u64) -> World {
-    let mut world = with_replica(seed);
+    let mut world = with_replicas(seed, 1);
     start(&mut world, hold);
     let pause = world.rng.u64(1_000..WINDOW);
     world.pass(pause);
@@ -46,6 +51,7 @@ fn start(world: &mut World, hold: u64) {
 fn set_replicas(world: &mut World, replicas: usize) {
     let master = &mut world.nodes[MASTER].server;
     master.replicas = replicas;
+    master.has_backlog = true;
     master.write_info();
 }
 
@@ -64,7 +70,29 @@ fn detach_standby(world: &mut World, is_restarted: bool) {
     }
     standby.server.started_at = is_restarted.then(|| standby.clock.read(world.now));
     standby.server.write_info();
-    set_replicas(world, 0);
+    let others = world.nodes[MASTER].server.replicas - 1;
+    set_replicas(world, others);
+}
+
+/// Leads new connections to a server that is still a replica.
+fn lead_to_replica(world: &mut World) {
+    let replica = &mut world.nodes[STANDBY].server;
+    replica.is_replica = true;
+    replica.write_info();
+    world.network.leads_to.insert(MASTER, STANDBY);
+}
+
+/// Starts a client that waits until the nodes grant locks. Returns the outcome, and how long the wait took.
+fn wait_until_ready(world: &mut World, nodes: &[usize], limit: u64) -> (Result<(), NotReady>, u64) {
+    let outcome = Rc::new(OnceCell::new());
+    let (kept, started) = (outcome.clone(), world.now);
+    world.start(nodes, move |host, builder| async move {
+        let redlock = builder.connect().await.unwrap();
+        let ready = redlock.ready_within(ms(limit)).await;
+        kept.set((ready, host.now() - started)).unwrap();
+    });
+    world.pass_until(limit + WINDOW, |_| outcome.get().is_some());
+    outcome.get().unwrap().clone()
 }
 
 /// Moves the address for good, and asserts that a rival gets the lock only after the holder.
@@ -112,8 +140,9 @@ fn a_holder_leaves_the_old_master_before_the_standby_grants_locks() {
 
 #[test]
 fn a_holder_that_starts_between_the_promotion_and_the_move_gets_no_rival() {
-    for seed in 0..12 {
-        let mut world = with_replica(seed);
+    for seed in 0..24 {
+        let standbys = if seed < 12 { 1 } else { 2 };
+        let mut world = with_replicas(seed, standbys);
         detach_standby(&mut world, seed % 2 == 0);
         let (before, after) = (world.rng.u64(..2 * WINDOW), world.rng.u64(100..WINDOW - 1_000));
         world.pass(before);
@@ -146,7 +175,7 @@ fn a_lease_outlasts_a_replica_that_is_a_master_for_some_seconds() {
     for seed in 0..24 {
         let (is_alternating, starts_later) = (seed % 2 == 0, seed % 3 == 0);
         let mut world = if starts_later {
-            with_replica(seed)
+            with_replicas(seed, 1)
         } else {
             with_holder(seed, 10 * WINDOW)
         };
@@ -168,18 +197,96 @@ fn a_lease_outlasts_a_replica_that_is_a_master_for_some_seconds() {
     }
 }
 
-#[test]
-fn a_short_job_opens_no_further_connection_to_a_master_that_has_lost_its_replica() {
-    let opened = [1, 0].map(|replicas| {
-        let mut world = with_replica(0);
+/// Returns how many connections a job opens. `replicas` is `None` for a master without a backlog.
+fn connections_of_job(replicas: Option<usize>, hold: u64) -> usize {
+    let mut world = masters(0, 1);
+    if let Some(replicas) = replicas {
         set_replicas(&mut world, replicas);
-        let before = world.network.opened;
-        start(&mut world, 500);
-        world.pass(WINDOW);
-        assert!(world.ledger.borrow().has("released"));
-        world.network.opened - before
-    });
-    assert_eq!(opened[0], opened[1]);
+    }
+    let before = world.network.opened;
+    start(&mut world, hold);
+    world.pass(hold + WINDOW);
+    assert!(world.ledger.borrow().has("released"));
+    world.network.opened - before
+}
+
+#[test]
+fn a_backlog_costs_a_short_job_no_connection_and_a_long_job_only_those_of_one_window() {
+    for replicas in 0..=2 {
+        let further = |hold| connections_of_job(Some(replicas), hold) - connections_of_job(None, hold);
+        assert_eq!(
+            [500, 2 * WINDOW, 4 * WINDOW].map(further),
+            [0, 15, 15],
+            "{replicas}"
+        );
+    }
+}
+
+/// A balancer may spread its connections over a master and its replicas.
+#[test]
+fn a_replica_behind_the_address_of_a_healthy_master_costs_no_lease() {
+    for seed in 0..8 {
+        let mut world = masters(seed, 1);
+        let joins_later = seed % 2 == 0;
+        if !joins_later {
+            set_replicas(&mut world, 1);
+        }
+        start(&mut world, 10 * WINDOW);
+        let pause = world.rng.u64(1_000..WINDOW / 2);
+        world.pass(pause);
+        set_replicas(&mut world, 1);
+        lead_to_replica(&mut world);
+        world.pass(3 * WINDOW);
+        assert_lease_is_held(world, seed);
+    }
+}
+
+#[test]
+fn a_client_that_has_seen_a_loss_leaves_when_the_address_leads_to_a_replica() {
+    for (seed, age) in [(0, WINDOW / 6), (1, 2 * WINDOW)] {
+        let mut world = with_replicas(seed, 2);
+        start(&mut world, 10 * WINDOW);
+        world.pass(age);
+        set_replicas(&mut world, 1);
+        lead_to_replica(&mut world);
+        world.pass(world.plan.heartbeat_period() + WINDOW);
+        assert!(world.ledger.borrow().has("lost"), "seed {seed}");
+    }
+}
+
+/// The old master's holders follow the address one by one, and each prolongs the new master's guard.
+#[test]
+fn a_client_waits_for_the_guard_of_a_standby_that_is_promoted_by_a_restart() {
+    for seed in 0..8 {
+        let mut world = with_replicas(seed, 1);
+        for number in 0..5 {
+            world.start(&[MASTER], move |_, builder| async move {
+                let redlock = builder.connect().await.unwrap();
+                let lease = redlock.lock(format!("job {number}")).await.unwrap();
+                tokio::time::sleep(ms(10 * WINDOW)).await;
+                drop(lease);
+            });
+            world.pass(1_000);
+        }
+        detach_standby(&mut world, true);
+        let delay = world.rng.u64(..WINDOW - 5_000);
+        world.pass(delay);
+        world.network.leads_to.insert(MASTER, STANDBY);
+        let (outcome, _) = wait_until_ready(&mut world, &[MASTER], 10 * WINDOW);
+        assert_eq!(outcome, Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_wait_ends_long_before_its_limit_if_two_masters_stay_behind_one_address() {
+    let nodes = [0, 1];
+    let mut world = masters(0, nodes.len());
+    world.start(&nodes, jobs::idle);
+    world.pass(1_000);
+    world.network.leads_to.insert(1, 2);
+    let (outcome, waited) = wait_until_ready(&mut world, &nodes, 10 * WINDOW);
+    assert!(matches!(outcome, Err(NotReady::NoQuorum { .. })), "{outcome:?}");
+    assert!((WINDOW..2 * WINDOW).contains(&waited), "{waited}");
 }
 
 #[test]
