@@ -11,6 +11,7 @@ use futures_util::FutureExt;
 
 use super::init::InitError;
 use super::ready::{awaits_node, fault_of, is_connecting_or_unregistered};
+use super::window::{WindowChange, WindowError};
 use super::{LockRequest, NodeStatus, Redlock};
 use crate::error::{PeriodError, ReleaseOutcome};
 use crate::lock::inspect::jobs::ScheduledJob;
@@ -36,8 +37,9 @@ pub trait RedlockExt {
     /// Returns what to do about the nodes that are in their restart guard. `None` if no node is.
     fn current_guard_advice(&self) -> Option<GuardAdvice>;
 
-    /// Returns whether every node is known to lose all of its data in a restart.
-    async fn lacks_persistence(&self) -> bool;
+    /// As [`Redlock::set_guard_window`] or, if `is_forced`, as [`Redlock::force_guard_window`], but does not
+    /// check the nodes' persistence.
+    async fn store_window_on_any_nodes(&self, window: Duration, is_forced: bool) -> Result<(), WindowError>;
 
     /// Waits, for `limit` at most, until `condition` holds for [`nodes`](Redlock::nodes). The condition is
     /// checked whenever the nodes' health changes.
@@ -102,8 +104,13 @@ impl RedlockExt for Redlock {
         ))
     }
 
-    async fn lacks_persistence(&self) -> bool {
-        self.do_all_nodes_lack_persistence().boxed().await
+    async fn store_window_on_any_nodes(&self, window: Duration, is_forced: bool) -> Result<(), WindowError> {
+        let change = WindowChange {
+            window,
+            is_forced,
+            accepts_no_persistence: true,
+        };
+        self.store_window(change).boxed().await
     }
 
     async fn wait_for_nodes(&self, limit: Duration, mut condition: impl FnMut(&[NodeStatus]) -> bool) {

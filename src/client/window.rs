@@ -12,6 +12,9 @@ use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 use crate::request::Voter;
 use crate::sys::coop::cooperative;
+use crate::sys::log;
+
+const LOG_TARGET: &str = "quorlock::window";
 
 /// Why the [guard window](crate::docs::glossary) was not stored on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,6 +56,31 @@ pub enum WindowError {
         /// The time until that client's locks have certainly expired, unless it keeps running.
         remaining: Duration,
     },
+    /// No node has an append-only file, so a restart could erase the window while a long lease is valid. Give
+    /// every client that [`guard_window`](crate::RedlockBuilder::guard_window) instead. Nothing was changed.
+    #[error("{}. The window was not stored", risk_without_persistence(*window))]
+    #[non_exhaustive]
+    NoPersistence {
+        /// The rejected window.
+        window: Duration,
+    },
+}
+
+fn risk_without_persistence(window: Duration) -> String {
+    let word = humantime::format_duration(window).to_string().replace(' ', "");
+    format!(
+        "no node has persistence by an append-only file, so a restart could erase the stored window, and a lock \
+         with a long TTL could get a second holder: give every client of this key prefix that guard window \
+         (QUORLOCK_GUARD_WINDOW={word})"
+    )
+}
+
+/// A window to store, and the checks to skip.
+#[derive(Clone, Copy)]
+pub(super) struct WindowChange {
+    pub(super) window: Duration,
+    pub(super) is_forced: bool,
+    pub(super) accepts_no_persistence: bool,
 }
 
 /// # The guard window
@@ -69,17 +97,24 @@ impl Redlock {
     /// excludes restarted nodes for that long, and refuses longer TTLs. For operators: use a client that
     /// [observes](crate::RedlockBuilder::observe).
     ///
-    /// Nodes without persistence forget the window when they all restart, and a long lease can then get a
-    /// second holder. On such nodes, give every client that
-    /// [`guard_window`](crate::RedlockBuilder::guard_window).
+    /// Nodes without an append-only file can forget the window when they all restart, and a long lease can then
+    /// get a second holder. On such nodes, give every client that
+    /// [`guard_window`](crate::RedlockBuilder::guard_window). If no node has that file, a first window above
+    /// 30 s is refused. A window that is stored already can be changed, with a warning in the log.
     ///
     /// # Errors
-    /// [`WindowError`] if a node does not answer, or a client may hold locks for longer than `window`.
+    /// [`WindowError`] if a node does not answer, a client may hold locks for longer than `window`, or the
+    /// nodes could forget the window.
     ///
     /// # Cancel safety
     /// Cancel safe: clients may then use the shorter window for TTLs and the longer one for the guard.
     pub async fn set_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        cooperative(self.store_window(window, false)).boxed().await
+        let change = WindowChange {
+            window,
+            is_forced: false,
+            accepts_no_persistence: false,
+        };
+        cooperative(self.store_window(change)).boxed().await
     }
 
     /// As `set_guard_window`, but also shortens the [registrations](crate::docs::glossary) of clients with a longer window.
@@ -87,52 +122,49 @@ impl Redlock {
     /// shorten the registrations even if the call fails.
     ///
     /// # Errors
-    /// [`WindowError`] unless all nodes answer.
+    /// [`WindowError`] if a node does not answer, or the nodes could forget the window.
     ///
     /// # Cancel safety
     /// As for [`set_guard_window`](Self::set_guard_window).
     pub async fn force_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        cooperative(self.store_window(window, true)).boxed().await
-    }
-
-    /// Returns whether every node is known to have no persistence. As in
-    /// [`store_window`](Self::store_window), a closed connection is no answer, so the nodes are asked again.
-    #[cfg(feature = "cli")]
-    pub(super) async fn do_all_nodes_lack_persistence(&self) -> bool {
-        let ask = || self.ask_all_nodes(|node| node.admin().lacks_persistence());
-        let mut answers = ask().await;
-        if matches!(&answers, Err((_, fault)) if fault.is_connection_closed()) {
-            self.wait_for_reconnects(ADMIN_TIMEOUT).await;
-            answers = ask().await;
-        }
-        answers.is_ok_and(|lacks| !lacks.contains(&false))
+        let change = WindowChange {
+            window,
+            is_forced: true,
+            accepts_no_persistence: false,
+        };
+        cooperative(self.store_window(change)).boxed().await
     }
 
     /// Starts over once if a connection closes. That happens on healthy nodes, too: storing the window starts a heartbeat, and
     /// the client reconnects if that heartbeat finds that another client has declared the nodes new.
-    async fn store_window(&self, window: Duration, is_forced: bool) -> Result<(), WindowError> {
-        match self.try_store_window(window, is_forced).await {
+    pub(super) async fn store_window(&self, change: WindowChange) -> Result<(), WindowError> {
+        match self.try_store_window(change).await {
             Err(WindowError::Unavailable { fault, .. }) if fault.is_connection_closed() => {
                 self.wait_for_reconnects(ADMIN_TIMEOUT).await;
                 // The checks are repeated, because a node may have restarted.
-                self.try_store_window(window, is_forced).await
+                self.try_store_window(change).await
             }
             outcome => outcome,
         }
     }
 
-    async fn try_store_window(&self, window: Duration, is_forced: bool) -> Result<(), WindowError> {
+    async fn try_store_window(&self, change: WindowChange) -> Result<(), WindowError> {
+        let WindowChange {
+            window, is_forced, ..
+        } = change;
         if !(MIN_TTL..=MAX_TTL).contains(&window) {
             return Err(WindowError::OutOfBounds { window });
         }
         // A client's registration outlasts its leases. Under the new window, it lasts at most that window plus a heartbeat
         // period.
         let longest = window + heartbeat_period(window);
-        if is_forced {
+        let persistence = self.check_persistence(change).await;
+        if is_forced && !matches!(persistence, Err(WindowError::NoPersistence { .. })) {
             // Shorten the registrations first, even if a dead node then fails this call. Replacing that node may have to wait
             // until they have expired.
             self.shorten_registrations(longest).await?;
         }
+        persistence?;
         let states = self.read_states().await?;
         let stored = states
             .iter()
@@ -156,6 +188,26 @@ impl Redlock {
             check_registrations(&self.read_states().await?, longest)?;
         }
         self.store_on_all_nodes(window.into()).await
+    }
+
+    /// Refuses a first window above the default if a restart could erase it from all nodes. New clients would
+    /// then wait only for the default window, and could take a lock whose long lease is still valid.
+    async fn check_persistence(&self, change: WindowChange) -> Result<(), WindowError> {
+        let window = change.window;
+        if change.accepts_no_persistence || window <= DEFAULT_GUARD_WINDOW {
+            return Ok(());
+        }
+        let lacks_file = self.on_all_nodes(|node| node.admin().lacks_append_only_file());
+        if lacks_file.await?.contains(&false) {
+            return Ok(());
+        }
+        let states = self.read_states().await?;
+        if states.iter().all(|state| state.window.is_none()) {
+            return Err(WindowError::NoPersistence { window });
+        }
+        // A stored window limits every TTL and cannot be removed, so the user has to be able to raise it.
+        log::warn!(target: LOG_TARGET, "{}", risk_without_persistence(window));
+        Ok(())
     }
 
     /// Fails if the operator has listed only some of the nodes. Compares only lengths, because an address has many spellings.

@@ -73,11 +73,10 @@ pub trait Admin: Send + Sync {
         ready(Ok(())).boxed()
     }
 
-    /// Returns whether the node is known to lose all of its data in a restart.
-    #[cfg(feature = "cli")]
+    /// Returns whether the node is known to have no append-only file.
     #[doc(hidden)]
-    fn lacks_persistence(&self) -> BoxFuture<'static, Result<bool, Fault>> {
-        unsupported()
+    fn lacks_append_only_file(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+        ready(Ok(false)).boxed()
     }
 
     /// Reports a run to the record of the job whose lock has this key. Sends the report before it returns.

@@ -273,8 +273,8 @@ impl RedlockBuilder {
     /// default [`ttl`](Self::ttl), if that is longer.
     ///
     /// All clients of a prefix should use the same window: give it to each client, or store it on nodes that
-    /// have persistence with [`Redlock::set_guard_window`]. The stored window limits every TTL, and this
-    /// setting can then only lengthen the guard.
+    /// have an append-only file with [`Redlock::set_guard_window`]. The stored window limits every TTL, and
+    /// this setting can then only lengthen the guard.
     pub fn guard_window(mut self, window: Duration) -> Self {
         self.defaults.guard_window = Some(window);
         self

@@ -1,20 +1,13 @@
-//! Tells whether a server loses all of its data in a restart.
+//! Tells whether a server lacks an append-only file.
 
 use crate::node::Fault;
 use crate::redis::connection::pipeline::Pipeline;
-use crate::redis::wire::resp::{self, Value};
+use crate::redis::connection::probe::info::Info;
+use crate::redis::wire::resp;
 
-/// The settings of a server that writes neither an append-only file nor snapshots.
-const NO_PERSISTENCE: [(&str, &str); 2] = [("appendonly", "no"), ("save", "")];
-
-/// Returns whether the server is known to have no persistence. Fails if the server rejects `CONFIG GET`.
-pub(crate) async fn is_off(pipeline: &Pipeline) -> Result<bool, Fault> {
-    // Redis 6 takes only one name in a `CONFIG GET`.
-    for (name, off) in NO_PERSISTENCE {
-        let reply = pipeline.ask_one(resp::command(&["CONFIG", "GET", name])).await?;
-        if !matches!(reply, Value::List(pair) if pair.get(1).and_then(Value::as_str) == Some(off)) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+/// Returns whether the server says that it has no append-only file. Reads `INFO`, because managed services
+/// forbid `CONFIG GET`.
+pub(crate) async fn lacks_append_only_file(pipeline: &Pipeline) -> Result<bool, Fault> {
+    let reply = pipeline.ask_one(resp::command(&["INFO"])).await?;
+    Ok(Info::read(reply.as_str().unwrap_or_default()).number("aof_enabled") == Some(0))
 }

@@ -277,10 +277,9 @@ impl Admin for RedisNode {
         async { check.await.unwrap_or_else(|_| Err(Fault::connection_ended())) }.boxed()
     }
 
-    #[cfg(feature = "cli")]
-    fn lacks_persistence(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+    fn lacks_append_only_file(&self) -> BoxFuture<'static, Result<bool, Fault>> {
         let pipeline = self.handle.pipeline.clone();
-        async move { crate::redis::admin::persistence::is_off(&pipeline).await }.boxed()
+        async move { crate::redis::admin::persistence::lacks_append_only_file(&pipeline).await }.boxed()
     }
 
     #[cfg(feature = "cli")]

@@ -270,18 +270,53 @@ async fn stored_window_is_raised_without_persistence_with_a_warning() {
 }
 
 #[tokio::test]
-async fn window_is_stored_if_one_node_may_have_persistence() {
+async fn snapshots_are_not_enough_for_a_first_long_window_but_one_append_only_file_is() {
     let testbed = without_persistence().await;
-    for (prefix, change) in [
-        ("snapshots:", &["CONFIG", "SET", "save", "3600 1"][..]),
-        ("log:", &["CONFIG", "SET", "appendonly", "yes"]),
-        ("hidden:", &["ACL", "SETUSER", "default", "-config"]),
-    ] {
-        on_all(&testbed, &["CONFIG", "SET", "save", ""]).await;
-        on_all(&testbed, &["CONFIG", "SET", "appendonly", "no"]).await;
-        let line = format!("window --key-prefix {prefix} 5m");
-        ends(&testbed.urls(), &line, 78).await;
-        tell(&testbed.nodes()[2], change).await;
-        ends(&testbed.urls(), &line, 0).await;
+    on_all(&testbed, &["CONFIG", "SET", "save", "3600 1"]).await;
+    ends(&testbed.urls(), "window 5m", 78).await;
+    tell(&testbed.nodes()[2], &["CONFIG", "SET", "appendonly", "yes"]).await;
+    let output = ends(&testbed.urls(), "window 5m", 0).await;
+    assert!(!output.contains("persistence"), "{output}");
+}
+
+#[tokio::test]
+async fn nodes_that_forbid_config_are_judged_by_their_persistence_too() {
+    for (testbed, code) in [(without_persistence().await, 78), (testbed().await, 0)] {
+        on_all(&testbed, &["ACL", "SETUSER", "default", "-config"]).await;
+        ends(&testbed.urls(), "window 5m", code).await;
     }
+}
+
+#[tokio::test]
+async fn accepting_no_persistence_skips_no_other_check() {
+    let testbed = without_persistence().await;
+    let urls = testbed.urls();
+    ends(&urls, "init --yes", 0).await;
+    ends(&urls, "acquire --ttl 1h --guard-window 1h long", 0).await;
+    // A refused `--force` must leave the holder's registration alone.
+    ends(&urls, "window --force 5m", 78).await;
+    ends(&urls, "window --accept-no-persistence 5m", 75).await;
+    ends(&urls, "window --accept-no-persistence --force 5m", 0).await;
+}
+
+#[tokio::test]
+async fn the_library_refuses_a_first_long_window_without_persistence_and_warns_of_a_later_one() {
+    let (log, _guard) = common::log::Log::start();
+    let testbed = without_persistence().await;
+    let builder = common::builder().urls(testbed.urls()).observe();
+    let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
+    common::all_up(&redlock).await;
+    for outcome in [
+        redlock.set_guard_window(MINUTES).await,
+        redlock.force_guard_window(MINUTES).await,
+    ] {
+        let error = outcome.unwrap_err();
+        assert!(error.to_string().contains("QUORLOCK_GUARD_WINDOW=5m"), "{error}");
+    }
+    assert_eq!(json(&testbed.urls(), &["window"]).await["window_ms"], json!(null));
+
+    redlock.set_guard_window(Duration::from_secs(30)).await.unwrap();
+    assert_eq!(log.lines("WARN", "QUORLOCK_GUARD_WINDOW"), 0);
+    redlock.set_guard_window(MINUTES).await.unwrap();
+    assert_eq!(log.lines("WARN", "QUORLOCK_GUARD_WINDOW=5m"), 1);
 }

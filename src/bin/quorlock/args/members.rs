@@ -91,8 +91,8 @@ pub(crate) struct Window {
     /// day also needs it
     #[arg(long, requires = "window")]
     pub(crate) force: bool,
-    /// Store a window above 30s although no node has persistence. A restart of all nodes erases the window,
-    /// so every client needs it as --guard-window, too
+    /// Store a window above 30s although no node has an append-only file. A restart of all nodes can erase the
+    /// window, so every client needs it as --guard-window, too
     #[arg(long, requires = "window")]
     pub(crate) accept_no_persistence: bool,
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use humantime::format_duration;
+use quorlock::WindowError;
 use quorlock::cli::RedlockExt;
-use quorlock::{Redlock, WindowError};
 use serde_json::{Value, json};
 
 use crate::args::{Existing, Window};
@@ -50,8 +50,10 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
     };
     let redlock = nodes::connect_to_all(existing, None, grace).await?;
     let stored_before = redlock.guard_window();
-    check_persistence(&redlock, &arguments).await?;
     let stored = match arguments.window {
+        Some(window) if arguments.accept_no_persistence => {
+            redlock.store_window_on_any_nodes(window, arguments.force).await
+        }
         Some(window) if arguments.force => redlock.force_guard_window(window).await,
         Some(window) => redlock.set_guard_window(window).await,
         None => Ok(()),
@@ -93,34 +95,6 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
     }
     out::print(report, || document(window, &clients), || text(window, &clients))?;
     Ok(exit::OK)
-}
-
-/// Refuses a first window above the default if a restart would erase it from all nodes. Clients would then
-/// wait only for the default window, and could take a lock whose long lease is still valid.
-async fn check_persistence(redlock: &Redlock, arguments: &Window) -> Result<(), Failure> {
-    let Some(window) = arguments
-        .window
-        .filter(|window| *window > LIBRARY_DEFAULT_GUARD_WINDOW)
-    else {
-        return Ok(());
-    };
-    if arguments.accept_no_persistence || !redlock.lacks_persistence().await {
-        return Ok(());
-    }
-    let danger = format!(
-        "no node has persistence, so a restart would erase the stored window, and a lock with a long TTL could get \
-         a second holder: set QUORLOCK_GUARD_WINDOW={} in every client of this key prefix",
-        one_word(window)
-    );
-    // A stored window limits every TTL and cannot be removed, so the user has to be able to raise it.
-    if redlock.guard_window().is_some() {
-        tracing::warn!("{danger}");
-        return Ok(());
-    }
-    Err(Failure::new(
-        exit::MISCONFIGURED,
-        format!("{danger}. The window was not stored; to store it as well, add --accept-no-persistence"),
-    ))
 }
 
 /// Without a stored window, each client uses its own. A client that is not registered just now is assumed to use the default.
@@ -177,6 +151,10 @@ fn failure(error: &WindowError, clients: &ClientWindows) -> Failure {
         WindowError::OtherList { .. } => Failure::new(
             exit::MISCONFIGURED,
             format!("{error}. If this node list replaces that one, add --force"),
+        ),
+        WindowError::NoPersistence { .. } => Failure::new(
+            exit::MISCONFIGURED,
+            format!("{error}; to store it as well, add --accept-no-persistence"),
         ),
         WindowError::InUse { .. } => Failure::new(
             exit::HELD,

@@ -184,7 +184,7 @@ Exit codes:
    71  the result could not be printed
    75  a client may hold locks for longer than the new window
    78  a node may not vote; clients use another list; the set was changed to unknown nodes; no node
-       has persistence";
+       has an append-only file";
 
 pub(crate) const EXPORTER: &str = "\
 Exit codes:
