@@ -55,6 +55,10 @@ impl Election {
         loop {
             let leadership = self.campaign()?;
             let output = work(&leadership);
+            // A forked child lacks the thread that a further campaign needs (L12).
+            if leadership.is_inherited() {
+                return Ok(output);
+            }
             if leadership.was_stopped_through_token() {
                 drop(leadership);
                 wait(self.election.yield_to_others())?;

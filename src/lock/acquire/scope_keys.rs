@@ -83,6 +83,8 @@ pub(super) struct Repeat {
     /// When the call stops repeating.
     pub(super) limit: Instant,
     _listed: DropGuard,
+    /// The scope holds the list only weakly, and would forget this call between two of its attempts.
+    _keys: Arc<ScopeKeys>,
 }
 
 /// One call's view of the keys on one of its resources.
@@ -190,6 +192,7 @@ impl Contender {
         let repeat = Repeat {
             limit,
             _listed: ended.clone().drop_guard(),
+            _keys: self.keys.clone(),
         };
         let earlier = lock(&self.keys.0).last_repeat.replace(Step { ended, due: limit });
         if let Some(earlier) = earlier {

@@ -114,13 +114,13 @@ pub(crate) async fn run_under<W: Future>(
     let mut unfinished = UnfinishedWork(leases);
     let outcome = {
         let mut watch = Watch::new(leases);
-        let mut work = pin!(work());
+        // The closure can block, too, before it returns its future.
+        let mut work = pin!(watch.timed(work));
         poll_fn(move |cx| {
             if let Some(loss) = watch.loss(cx) {
                 return Poll::Ready(Err(loss));
             }
-            let _timed = watch.poll_timer.as_deref().map(PollTimer::begin_poll);
-            work.as_mut().poll(cx).map(Ok)
+            watch.timed(|| work.as_mut().poll(cx).map(Ok))
         })
         .await
     };
@@ -147,6 +147,11 @@ impl<'a> Watch<'a> {
             first_end: select_all(leases.iter().map(|lease| work_must_end(&lease.shared))),
             poll_timer: PollTimer::start(leases),
         }
+    }
+
+    fn timed<T>(&self, step: impl FnOnce() -> T) -> T {
+        let _running = self.poll_timer.as_deref().map(PollTimer::begin_poll);
+        step()
     }
 
     /// Returns the loss that ends the work, and the index of its lease. Otherwise the task is woken at that loss.

@@ -233,6 +233,27 @@ fn the_blocking_client_neither_releases_nor_hangs_in_a_child() {
     }
 }
 
+/// Nothing renews the child's copy, so it ends within a TTL.
+#[test]
+fn a_child_of_a_blocking_leader_does_not_campaign() {
+    if has_passed_alone() {
+        return;
+    }
+    let server = Server::start();
+    let redlock = server.builder().connect_blocking().unwrap();
+    let election = redlock.election("cron").ttl(Duration::from_secs(5));
+    let is_child = election.lead(|leadership| {
+        let is_child = fork_and_wait();
+        while is_child && leadership.is_leader() {
+            thread::sleep(Duration::from_millis(10));
+        }
+        is_child
+    });
+    if is_child.unwrap() {
+        exit_after(|| ());
+    }
+}
+
 /// Runs `work` in a child, as in a daemon whose parent never uses the client again.
 fn as_a_daemon<T>(before: impl AsyncFnOnce(&Redlock) -> T, work: impl AsyncFnOnce(Redlock, T)) -> Server {
     let (server, runtime) = (Server::start(), one_thread());

@@ -39,6 +39,13 @@ async fn work_that_never_yields_loses_its_leases_although_other_threads_could_re
             panic!("not lost")
         };
         assert_eq!(lost.reason, LossReason::Stalled);
+
+        let call = redlock.lock("closure").run(|lease| {
+            block_until_told_to_stop(&lease);
+            async {}
+        });
+        let error = tokio::spawn(call).await.unwrap().unwrap_err();
+        assert!(error.to_string().contains("max_stall"), "{error}");
         assert!(unrelated.is_held());
         let _ = unrelated.release().await;
     }

@@ -99,7 +99,7 @@ pub enum Fault {
     /// that long, so it could grant the lock again while it is still held. The vote does not count.
     #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no TTL may be \
          longer: a lease that is renewed can use a shorter TTL; otherwise raise the window with `quorlock window` for this key \
-         prefix, and on nodes without persistence also with QUORLOCK_GUARD_WINDOW in every client", seconds(*window))]
+         prefix, and on nodes without an append-only file also with QUORLOCK_GUARD_WINDOW in every client", seconds(*window))]
     BeyondWindow {
         /// The longest allowed TTL.
         window: Duration,
