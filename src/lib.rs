@@ -70,6 +70,7 @@ pub use client::scope::Scope;
 pub use client::{LockRequest, Redlock};
 pub use error::{AcquireError, ConnectError, Lost, ReleaseOutcome, RunError};
 /// The client library, for [`NodeConfig::from_fred`].
+#[cfg(feature = "fred")]
 pub use fred;
 pub use lock::lease::leadership::Leadership;
 pub use lock::lease::multi::MultiLease;

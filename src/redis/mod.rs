@@ -6,6 +6,7 @@
 //! | directory | job |
 //! |---|---|
 //! | `master/` | one node, and the task that keeps it connected |
+//! | `fred/` | connections through the Redis client fred, and its configurations |
 //! | `heartbeat/` | registers this client on all nodes, and learns which nodes' votes count |
 //! | `admin/` | the commands behind inspections and changes of the node set |
 //! | `connection/` | the connections to one node: probe, request pipeline, subscriptions |
@@ -19,6 +20,8 @@ pub(crate) mod admin;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod discovery;
+#[cfg(feature = "fred")]
+pub(crate) mod fred;
 mod heartbeat;
 mod master;
 pub(crate) mod plain;
@@ -37,5 +40,6 @@ pub(crate) use config::slots::partition_of;
 pub(crate) use discovery::last_polls::LastPolls;
 pub(crate) use master::connector::{RedisConnector, SharedBySlots};
 pub(crate) use scripts::client_info::this_process;
+pub(crate) use wire::carrier::Carrier;
 #[cfg(feature = "_tls")]
 pub use wire::tls::{TlsError, TlsOptions};

@@ -76,7 +76,7 @@ const REQUEST: Rows = &[
 ];
 
 const REDIS: Rows = &[
-    &["master"],
+    &["master", "fred"],
     &["heartbeat"],
     &["admin"],
     &["connection"],

@@ -256,7 +256,7 @@ impl RedlockBuilder {
             master_within: self.master_within.unwrap_or(self.connect_within.max(timeout)),
             fails_when_refused: self.fails_when_refused,
             grace: self.connect_grace.min(timeout),
-            is_through_fred: self.is_through_fred,
+            carrier: self.carrier,
             rules: Rules {
                 window: defaults.own_window(),
                 is_window_set: defaults.guard_window.is_some(),

@@ -39,7 +39,7 @@ use crate::error::ConnectError;
 use crate::node::Advice;
 use crate::node::LocalClient;
 use crate::options::{self, Backoff, ConfigError, Drift, LockOptions};
-use crate::redis::{LastPolls, NodeConfig, Participation};
+use crate::redis::{Carrier, LastPolls, NodeConfig, Participation};
 use crate::request::NodeSet;
 use crate::sys::clock::{self, Slept};
 use crate::sys::coop::cooperative;
@@ -90,7 +90,8 @@ pub struct RedlockBuilder {
     has_own_thread: bool,
     /// `None` means no limit.
     max_stall: Option<Duration>,
-    is_through_fred: bool,
+    /// `None` means quorlock's own connections.
+    carrier: Option<&'static dyn Carrier>,
     pub(crate) owners: Option<crate::request::context::Owners>,
     /// If set, the client uses the in-memory nodes of a mock, and `nodes` is ignored.
     pub(crate) in_memory: Option<InMemory>,
@@ -186,7 +187,7 @@ impl RedlockBuilder {
             is_anonymous: false,
             has_own_thread: false,
             max_stall: None,
-            is_through_fred: false,
+            carrier: None,
             owners: None,
             in_memory: None,
         }
@@ -431,8 +432,9 @@ impl RedlockBuilder {
     /// * fred accepts a password for a server that has none.
     /// * fred logs a warning for each closed connection, which quorlock reopens. If any crate enables fred's feature
     ///   `network-logs`, fred also logs passwords at the level TRACE. The filter `fred=error` hides both.
+    #[cfg(feature = "fred")]
     pub fn through_fred(mut self, on: bool) -> Self {
-        self.is_through_fred = on;
+        self.carrier = on.then_some(&crate::redis::fred::Fred);
         self
     }
 

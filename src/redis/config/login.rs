@@ -3,11 +3,11 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use fred::types::config::Config;
 use futures_util::future::BoxFuture;
 
 use super::credentials::{Credentials, CredentialsProvider};
 use crate::node::{Fault, Reason};
+use crate::redis::wire::config::Config;
 use crate::redis::wire::last_good::Answer;
 use crate::redis::wire::stage::Stage;
 
@@ -189,6 +189,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::redis::wire::config::Location;
 
     const MINUTE: Duration = Duration::from_secs(60);
 
@@ -219,7 +220,8 @@ mod tests {
                 connect_timeout: MINUTE,
                 describe: Reason::from,
             };
-            let (login, config) = (source.login().await.unwrap(), Config::default());
+            let login = source.login().await.unwrap();
+            let config = Config::new(Location::tcp(("127.0.0.1".into(), 6379)));
             let sent = Mutex::new(Vec::new());
             let server = |config: Config| {
                 let password = config.password.unwrap();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::rules::Rules;
 use crate::node::LocalClient;
+use crate::redis::wire::carrier::Carrier;
 
 /// The builder's settings that apply to every node.
 #[derive(Clone, Debug)]
@@ -21,8 +22,8 @@ pub(crate) struct Settings {
     pub(crate) fails_when_refused: bool,
     /// Grace period for the remaining nodes to connect, once a quorum is connected.
     pub(crate) grace: Duration,
-    /// Whether clients of fred carry the connections for locks and for subscriptions (T15).
-    pub(crate) is_through_fred: bool,
+    /// Carries the connections for locks and for subscriptions (T15). `None` means quorlock's own.
+    pub(crate) carrier: Option<&'static dyn Carrier>,
     pub(crate) rules: Rules,
     pub(crate) client: LocalClient,
 }

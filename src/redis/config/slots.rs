@@ -7,7 +7,7 @@
 use std::fmt::NumBuffer;
 use std::sync::Arc;
 
-use fred::util::redis_keyslot;
+use crc::{CRC_16_XMODEM, Crc};
 
 /// The number of a cluster's hash slots.
 const CLUSTER_SLOT_COUNT: usize = 16_384;
@@ -82,7 +82,7 @@ impl Slot {
         let found = (0_u32..).filter_map(|tag| {
             text.truncate(prefix_length);
             text.push_str(tag.format_into(&mut digits));
-            let number = redis_keyslot(text.as_bytes());
+            let number = key_slot(&text);
             Some((untagged[usize::from(number)].take()?, tag))
         });
         for (index, tag) in found.take(count) {
@@ -118,8 +118,20 @@ fn tag_prefix(partitions: usize) -> String {
 pub(crate) fn partition_of(resource: &str, partitions: usize) -> usize {
     match partitions {
         1 => 0,
-        _ => usize::from(redis_keyslot(resource.as_bytes())) % partitions,
+        _ => usize::from(key_slot(resource)) % partitions,
     }
+}
+
+/// Returns a key's hash slot, as `CLUSTER KEYSLOT` does. If the key has text between its first `{` and the next
+/// `}`, only that hash tag counts.
+fn key_slot(key: &str) -> u16 {
+    static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+
+    let hashed = match key.split_once('{').and_then(|(_, rest)| rest.split_once('}')) {
+        Some((tag, _)) if !tag.is_empty() => tag,
+        _ => key,
+    };
+    CRC16.checksum(hashed.as_bytes()) % CLUSTER_SLOT_COUNT as u16
 }
 
 #[cfg(test)]
@@ -129,6 +141,28 @@ mod tests {
     use super::*;
     use crate::redis::wire::node_url::MAX_PARTITIONS;
 
+    /// Releases up to 0.4 take their slots from fred, and must find a lock in the same partition.
+    #[cfg(feature = "fred")]
+    #[test]
+    fn hash_slots_are_those_of_fred() {
+        let mut random = fastrand::Rng::with_seed(16_384);
+        for _ in 0..20_000 {
+            let length = random.usize(..24);
+            let character = |_| match random.u8(..8) {
+                0 => '{',
+                1 => '}',
+                2 => random.char(..),
+                _ => random.char('\0'..='\x7f'),
+            };
+            let key = String::from_iter((0..length).map(character));
+            assert_eq!(
+                key_slot(&key),
+                fred::util::redis_keyslot(key.as_bytes()),
+                "{key:?}"
+            );
+        }
+    }
+
     #[test]
     fn search_matches_metadata_slots() {
         assert_eq!(Slot::search(1), Slot::METADATA);
@@ -137,10 +171,7 @@ mod tests {
     #[test]
     fn tags_hash_to_their_slots() {
         for slot in (1..=MAX_PARTITIONS).step_by(7).flat_map(Slot::all) {
-            assert_eq!(
-                redis_keyslot(format!("p:{}job", slot.tag()).as_bytes()),
-                slot.number
-            );
+            assert_eq!(key_slot(&format!("p:{}job", slot.tag())), slot.number);
         }
     }
 

@@ -15,6 +15,7 @@ use super::peer_connections::PeerConnections;
 use super::route::Route;
 use crate::node::Fault;
 use crate::redis::config::node_config::NodeConfig;
+use crate::redis::wire::carrier::Carrier;
 use crate::redis::wire::hedge::hedge_dials;
 use crate::redis::wire::pool::{Pool, Server};
 use crate::redis::wire::shared_connection::SharedConnection;
@@ -85,7 +86,7 @@ impl Cluster {
         server: Server,
         route: &Route,
         client_name: &str,
-        is_through_fred: bool,
+        carrier: Option<&dyn Carrier>,
         retry_delay: Duration,
     ) -> Result<Connection, Fault> {
         Stage::Connecting.enter();
@@ -95,7 +96,7 @@ impl Cluster {
             old => {
                 let replies_before = old.as_ref().map(|old| old.replies_received());
                 let dial = || async {
-                    let mut connection = route.dial_for_locks(client_name, is_through_fred).await?;
+                    let mut connection = route.dial_for_locks(client_name, carrier).await?;
                     if old.is_some() {
                         // Spend one more round trip on the new connection. If the server was only slow, the old connection
                         // has received a reply by then, and is kept.

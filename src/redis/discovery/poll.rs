@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use fred::types::config::Config;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
@@ -23,6 +22,7 @@ use crate::protocol::set::poll::{Count, Master, PeerReport, UNKNOWN_HOST};
 use crate::protocol::timeouts::{DISCOVERY_RETRY_DELAY, SEED_GRACE_PERIOD};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, HostAndPort, shown};
+use crate::redis::wire::config::Config;
 use crate::redis::wire::hedge::hedge_every;
 use crate::redis::wire::stage::Stage;
 use crate::sys::mutex::lock;

@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fred::types::config::{Config, ServerConfig};
 use futures_util::future::BoxFuture;
 
 use super::poll::DiscoveryPeers;
@@ -18,11 +17,12 @@ use crate::protocol::timeouts::{LOOK_UP_WAIT, REPLACEMENT_LOOK_UP_WAIT};
 use crate::redis::config::login::Login;
 use crate::redis::config::node_config::{Current, NodeConfig};
 use crate::redis::wire::address::Addresses;
+use crate::redis::wire::carrier::Carrier;
+use crate::redis::wire::config::Config;
 use crate::redis::wire::pool::Server;
 use crate::redis::wire::precautions::Precautions;
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::Stage;
-use crate::redis::wire::through_fred;
 
 /// Everything needed to connect to a node: one address, and the current credentials and certificates.
 pub(crate) struct Route {
@@ -92,13 +92,9 @@ impl Route {
     }
 
     /// Returns the server's address if the configuration has an IP address.
-    pub(crate) fn configured_address(&self) -> Option<SocketAddr> {
-        match &self.config.server {
-            ServerConfig::Centralized { server } => {
-                Some(SocketAddr::new(server.host.parse().ok()?, server.port))
-            }
-            _ => None,
-        }
+    fn configured_address(&self) -> Option<SocketAddr> {
+        let server = self.config.tcp_server()?;
+        Some(SocketAddr::new(server.host.parse().ok()?, server.port))
     }
 
     /// Returns the route to an address that the caller has chosen. Fetches the current credentials.
@@ -163,20 +159,28 @@ impl Route {
         opened.map_err(|fault| self.explain(fault))
     }
 
-    /// As [`dial`](Self::dial), for lock requests and heartbeats, which a client may send through fred (T15).
+    /// As [`dial`](Self::dial), for lock requests and heartbeats, which may have a carrier (T15).
     pub(crate) async fn dial_for_locks(
         &self,
         client_name: &str,
-        is_through_fred: bool,
+        carrier: Option<&dyn Carrier>,
     ) -> Result<Connection, Fault> {
-        if !is_through_fred {
+        let Some(carrier) = carrier.filter(|carrier| carrier.has_sockets()) else {
             return self.dial(client_name).await;
-        }
+        };
+        self.dial_with(|config, peer| carrier.open_for_locks(config, peer, client_name))
+            .await
+    }
+
+    /// As [`dial`](Self::dial), but `open` connects and authenticates.
+    pub(crate) async fn dial_with<'a, T: Send + 'a>(
+        &'a self,
+        open: impl Fn(Config, Option<SocketAddr>) -> BoxFuture<'a, Result<T, Fault>> + Send + Sync + 'a,
+    ) -> Result<T, Fault> {
         self.check_port().await?;
         let peer = self.peer.or_else(|| self.configured_address());
-        let open = |config| async move { through_fred::open(&config, peer, client_name).await };
-        let opened = self.login.attempt(&self.config, open).await;
-        opened.map_err(|fault| self.explain(fault))
+        let opened = self.login.attempt(&self.config, move |config| open(config, peer));
+        opened.await.map_err(|fault| self.explain(fault))
     }
 
     /// As [`dial`](Self::dial), for a caller that makes no further attempt: also tries the name's next address.

@@ -182,7 +182,7 @@ impl RedisConnector {
             common_prefix: settings.prefix.clone(),
             node: config,
             timeout: settings.timeout,
-            is_through_fred: settings.is_through_fred,
+            carrier: settings.carrier,
             lock_hedge: ConnectHedge::new(settings.timeout),
             pubsub_hedge: ConnectHedge::new(settings.timeout),
             progress: Progress::default(),

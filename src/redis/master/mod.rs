@@ -87,7 +87,7 @@ impl RedisNode {
             endpoint.time.clone(),
             health_changes,
             votes,
-            endpoint.is_through_fred,
+            endpoint.carrier.is_some(),
         ));
         let (announcements, subscriptions) =
             Announcements::new(endpoint.clone(), pipeline.clone(), subscribers);

@@ -1,9 +1,8 @@
 //! Resolves a node's host name, chooses one of its addresses, and detects when the name moves to another server.
 //!
-//! The client library, fred, would try a name's addresses one after the other, and wait for each. This file races them
-//! instead (RFC 8305, "Happy Eyeballs"), and passes on only the winner. While connected, a client resolves the name
-//! periodically, because all clients must leave a server that the name has left (M3). IP addresses and Unix sockets are
-//! used as they are.
+//! A name's addresses are raced (RFC 8305, "Happy Eyeballs"), and only the winner is used. While connected, a client
+//! resolves the name periodically, because all clients must leave a server that the name has left (M3). IP addresses
+//! and Unix sockets are used as they are.
 //!
 //! While DNS fails or hangs, the address of the last working connection stands in for the name (T8).
 
@@ -12,7 +11,6 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use fred::types::config::{Config, ServerConfig};
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::net::TcpStream;
@@ -20,6 +18,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::blocking::on_a_thread;
+pub(crate) use super::config::HostAndPort;
+use super::config::{Config, TcpServer};
 use super::hedge::hedge;
 use super::precautions::Precautions;
 use super::socket::Connection;
@@ -37,9 +37,6 @@ type LookUp = Shared<BoxFuture<'static, LookUpResult>>;
 type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, LookUpResult> + Send + Sync;
 /// At least one address, or the reason why the lookup failed.
 type LookUpResult = Result<Vec<SocketAddr>, Arc<str>>;
-
-/// A host's name or IP address, without brackets, and a port.
-pub(crate) type HostAndPort = (Arc<str>, u16);
 
 /// Formats an address as `host:port`, with brackets around an IPv6 address.
 pub(crate) fn shown((host, port): &HostAndPort) -> String {
@@ -84,14 +81,11 @@ impl Addresses {
     }
 
     fn resolved_by(resolver: Box<Resolver>, config: &Config) -> Addresses {
-        let name = match &config.server {
-            ServerConfig::Centralized { server } if server.host.parse::<IpAddr>().is_err() => {
-                Some(((*server.host).into(), server.port))
-            }
-            _ => None,
-        };
+        let named = config
+            .tcp_server()
+            .filter(|server| server.host.parse::<IpAddr>().is_err());
         Addresses {
-            name,
+            name: named.map(TcpServer::address),
             resolver: resolver.into(),
             look_up: Mutex::default(),
             last_found: Arc::default(),
@@ -277,21 +271,6 @@ impl Addresses {
     }
 }
 
-/// Returns `config` with the host name replaced by `address`. TLS still verifies the certificate against the host name.
-pub(crate) fn pinned(config: &Config, address: Option<SocketAddr>) -> Config {
-    let mut config = config.clone();
-    if let (Some(address), ServerConfig::Centralized { server }) = (address, &mut config.server) {
-        #[cfg(feature = "_tls")]
-        server.tls_server_name.get_or_insert(server.host.clone());
-        // Format the whole socket address: unlike `address.ip()`, it keeps the scope ID of a link-local IPv6 address.
-        let text = address.to_string();
-        let host = text.rsplit_once(':').map_or(&*text, |(host, _)| host);
-        server.host = host.trim_matches(['[', ']']).into();
-        server.port = address.port();
-    }
-    config
-}
-
 fn look_up(host: Arc<str>, port: u16) -> BoxFuture<'static, LookUpResult> {
     let resolved = on_a_thread(move || (&*host, port).to_socket_addrs().map(Iterator::collect::<Vec<_>>));
     Box::pin(async {
@@ -348,10 +327,10 @@ mod tests {
     use std::collections::VecDeque;
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-    use fred::types::config::Server;
     use tokio::time::timeout;
 
     use super::*;
+    use crate::redis::wire::config::Location;
 
     const PERIOD: Duration = Duration::from_secs(5);
     const PATIENCE: Duration = Duration::from_millis(100);
@@ -361,12 +340,7 @@ mod tests {
     }
 
     fn config(host: &str) -> Config {
-        Config {
-            server: ServerConfig::Centralized {
-                server: Server::new(host, 7),
-            },
-            ..Config::default()
-        }
+        Config::new(Location::tcp((host.into(), 7)))
     }
 
     /// Returns a resolver for the host "name" whose lookups return `answers` and then hang, and a counter of its
@@ -534,11 +508,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ips_and_sockets_are_not_resolved() {
-        let path = "/run/redis.sock".into();
-        let socket = Config {
-            server: ServerConfig::Unix { path },
-            ..Config::default()
-        };
+        let socket = Config::new(Location::Unix("/run/redis.sock".into()));
         for config in [config("10.0.0.1"), config("::1"), socket] {
             let unused = |_, _| -> BoxFuture<'static, LookUpResult> { panic!("resolved") };
             let addresses = Addresses::resolved_by(Box::new(unused), &config);
@@ -547,20 +517,5 @@ mod tests {
             let hours = Duration::from_secs(10_000);
             timeout(hours, addresses.moved(None, PERIOD)).await.unwrap_err();
         }
-    }
-
-    #[test]
-    fn pinning_keeps_tls_server_name() {
-        let mut config = config("name");
-        for (address, host) in [("10.0.0.1:8", "10.0.0.1"), ("[fe80::1%2]:8", "fe80::1%2")] {
-            let ServerConfig::Centralized { server } = pinned(&config, Some(at(address))).server else {
-                panic!("not one server")
-            };
-            assert_eq!((&*server.host, server.port), (host, 8));
-            #[cfg(feature = "_tls")]
-            assert_eq!(server.tls_server_name.as_deref(), Some("name"));
-        }
-        config.username = Some("user".into());
-        assert_eq!(pinned(&config, None), config);
     }
 }

@@ -55,6 +55,7 @@ impl Handshakes {
 }
 
 /// Records that the calling attempt begins a handshake. Does nothing outside of [`Handshakes::track`].
+#[cfg(any(feature = "_tls", feature = "fred"))]
 pub(crate) fn begin(server: SocketAddr) {
     let _ = HANDSHAKES.try_with(|handshakes| lock(&handshakes.servers).push(server));
 }

@@ -2,12 +2,12 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `config.rs` | the server, the login and the encryption of a connection |
 //! | `node_url/` | parses a node's URL, and explains mistakes without showing passwords |
 //! | `address.rs` | resolves a host name, chooses one address, and detects when the name moves |
 //! | `socket.rs` | opens a connection, authenticates, writes commands and reads replies |
-//! | `through_fred.rs` | the same for locks, through a client of fred |
-//! | `fred_client.rs` | starts a client of fred, for locks or for subscriptions |
-//! | `unix.rs` | Unix socket addresses, on the systems that have them |
+//! | `transport.rs` | the interface of a pub/sub connection |
+//! | `carrier.rs` | the interface of another client library, which replaces the sockets |
 //! | `tls.rs` | TLS options, and the handshake |
 //! | `verifier.rs` | accepts pinned certificates, and the URL's name in the certificate of an announced server |
 //! | `last_good.rs` | keeps the last good password or certificates, for the times when their source fails |
@@ -28,8 +28,9 @@
 
 pub(crate) mod address;
 pub(crate) mod blocking;
+pub(crate) mod carrier;
+pub(crate) mod config;
 pub(crate) mod fault;
-pub(crate) mod fred_client;
 pub(crate) mod given_up;
 pub(crate) mod handshake;
 pub(crate) mod hedge;
@@ -45,9 +46,8 @@ pub(crate) mod shared_connection;
 pub(crate) mod socket;
 mod socket_error;
 pub(crate) mod stage;
-pub(crate) mod through_fred;
 #[cfg(feature = "_tls")]
 pub(crate) mod tls;
-pub(crate) mod unix;
+pub(crate) mod transport;
 #[cfg(feature = "_tls")]
 mod verifier;

@@ -3,9 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use fred::types::config::{Config, ServerConfig};
-
 use super::blocking::mark_rejected;
+use super::config::Config;
 use super::socket::Connection;
 use super::{fault, resp};
 use crate::node::{Fault, Reason};
@@ -25,7 +24,7 @@ impl Precautions {
     /// Fails if the password would go in plain text to a port that may be for TLS. Such a port answers no
     /// command in plain text.
     pub(crate) async fn check_port(&self, config: &Config, peer: Option<SocketAddr>) -> Result<(), Fault> {
-        let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
+        let is_tcp = config.tcp_server().is_some();
         if self.is_beside_tls && is_tcp && !config.uses_tls() && config.password.is_some() {
             let mut connection = Connection::connect(config, peer).await?;
             let reply = connection.exchange(vec![resp::command(&["PING"])]).await;

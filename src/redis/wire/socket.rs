@@ -2,7 +2,7 @@
 //!
 //! A `Connection` sends one batch of commands at a time, which suits authentication, probing and polls. For pipelined
 //! lock requests it is split into a [`Reader`] and a [`Writer`]. Underneath is a socket, a channel in a
-//! connection that several hash slots share, or a client of fred.
+//! connection that several hash slots share, or a connection of a [`Carrier`](super::carrier::Carrier).
 
 use std::future::poll_fn;
 use std::io;
@@ -11,9 +11,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use fred::types::config::{Config, Server, ServerConfig};
 use futures_util::future::BoxFuture;
-use futures_util::stream::{BoxStream, Stream};
+#[cfg(feature = "fred")]
+use futures_util::stream::BoxStream;
+use futures_util::stream::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
@@ -23,6 +24,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
 
+use super::config::{Config, Encryption, Location};
 use super::fault::{self, ErrKind};
 use super::long_lists::LongLists;
 use super::long_values::LongValues;
@@ -49,7 +51,7 @@ thread_local! {
 }
 
 /// The sending side of a channel on a socket that several hash slots share (`shared_connection.rs`), or of a
-/// client of fred (`through_fred.rs`).
+/// carrier's connection.
 pub(crate) trait Channel: Send {
     /// Sends `bytes`, which must hold exactly `commands` complete commands.
     fn send(&self, bytes: &[u8], commands: usize) -> Result<(), Fault>;
@@ -68,7 +70,8 @@ pub(crate) struct Reader {
 enum Source {
     Socket(FramedRead<ReadHalf<BoxSocket>, ReplyDecoder>),
     Channel(UnboundedReceiver<Result<Value, Fault>>),
-    Fred(BoxStream<'static, Result<Value, Fault>>),
+    #[cfg(feature = "fred")]
+    Carried(BoxStream<'static, Result<Value, Fault>>),
 }
 
 /// The sending half of a connection. It buffers commands until `poll_flush`.
@@ -132,7 +135,8 @@ impl Reader {
                 ready!(Pin::new(frames).poll_next(cx)).map(|reply| reply.map_err(|ReadError(fault)| fault))
             }
             Source::Channel(replies) => ready!(replies.poll_recv(cx)),
-            Source::Fred(replies) => ready!(replies.as_mut().poll_next(cx)),
+            #[cfg(feature = "fred")]
+            Source::Carried(replies) => ready!(replies.as_mut().poll_next(cx)),
         };
         Poll::Ready(reply.unwrap_or_else(|| Err(closed())))
     }
@@ -223,7 +227,7 @@ impl Connection {
     ) -> BoxFuture<'a, Result<Connection, Fault>> {
         Box::pin(async move {
             let mut connection = Connection::connect(config, peer).await?;
-            let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
+            let is_tcp = config.tcp_server().is_some();
             match connection.introduce(config, client_name).await {
                 Err(fault) if !config.uses_tls() && is_tcp => Err(fault.during_plain_text_login()),
                 outcome => outcome.map(|()| connection),
@@ -250,12 +254,13 @@ impl Connection {
         Connection::new(Source::Channel(replies), Sink::Channel(channel))
     }
 
-    /// Wraps a client of fred.
-    pub(super) fn from_stream(
+    /// Wraps a carrier's connection.
+    #[cfg(feature = "fred")]
+    pub(crate) fn from_stream(
         channel: Box<dyn Channel>,
         replies: BoxStream<'static, Result<Value, Fault>>,
     ) -> Connection {
-        Connection::new(Source::Fred(replies), Sink::Channel(channel))
+        Connection::new(Source::Carried(replies), Sink::Channel(channel))
     }
 
     fn new(source: Source, sink: Sink) -> Connection {
@@ -376,10 +381,10 @@ pub(crate) fn authentication(config: &Config) -> Option<BytesMut> {
 }
 
 async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket, Fault> {
-    let server = match &config.server {
-        ServerConfig::Centralized { server } => server,
+    let server = match &config.location {
+        Location::Tcp(server) => server,
         #[cfg(unix)]
-        ServerConfig::Unix { path } => {
+        Location::Unix(path) => {
             let stream = UnixStream::connect(path)
                 .await
                 .map_err(|error| match error.kind() {
@@ -400,7 +405,17 @@ async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket,
     };
     let stream = stream.map_err(io_fault)?;
     set_socket_options(&stream).map_err(io_fault)?;
-    start_tls_if_configured(config, server, stream).await
+    match &config.encryption {
+        Encryption::Off => Ok(Box::new(stream)),
+        #[cfg(feature = "_tls")]
+        Encryption::Rustls(connector) => {
+            Stage::Tls.enter();
+            let encrypted = super::tls::handshake(connector, server.certified_name(), stream).await?;
+            Ok(Box::new(encrypted))
+        }
+        #[cfg(feature = "fred")]
+        Encryption::Unsupported(fault) => Err(fault.clone()),
+    }
 }
 
 fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
@@ -418,32 +433,6 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
             .with_time(TCP_KEEPALIVE)
             .with_interval(TCP_KEEPALIVE),
     )
-}
-
-#[cfg(feature = "_tls")]
-async fn start_tls_if_configured(
-    config: &Config,
-    server: &Server,
-    stream: TcpStream,
-) -> Result<BoxSocket, Fault> {
-    Ok(match &config.tls {
-        Some(tls) => {
-            Stage::Tls.enter();
-            let name = server.tls_server_name.as_ref().unwrap_or(&server.host);
-            Box::new(super::tls::handshake(&tls.connector, name, stream).await?)
-        }
-        None => Box::new(stream),
-    })
-}
-
-#[cfg(not(feature = "_tls"))]
-async fn start_tls_if_configured(config: &Config, _: &Server, stream: TcpStream) -> Result<BoxSocket, Fault> {
-    // Another crate may have enabled fred's TLS, so `config` can ask for TLS although this build cannot provide it.
-    // Fail rather than send a password in plain text.
-    if config.uses_tls() {
-        return Err(Fault::disconnected(super::node_url::NEEDS_TLS));
-    }
-    Ok(Box::new(stream))
 }
 
 #[cfg(all(test, feature = "_tls"))]

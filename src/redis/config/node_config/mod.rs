@@ -1,13 +1,12 @@
 //! [`NodeConfig`]: the address, credentials and TLS options of one node.
 //!
-//! A configuration comes from a URL, or from a configuration of the client library, fred. Credentials and certificate
+//! A configuration comes from a URL, or from a configuration of the Redis client fred. Credentials and certificate
 //! files may change, so they are fetched again for each connection. `tests.rs` tests the parsing of URLs.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fred::types::config::{Config, Server, ServerConfig};
 use futures_util::future::BoxFuture;
 
 use super::address_map::AddressMap;
@@ -18,11 +17,13 @@ use crate::node::{Fault, Reason};
 use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT};
 use crate::protocol::node::fault::reason::Cause;
 use crate::redis::wire::address::{HostAndPort, shown};
+#[cfg(feature = "_tls")]
+use crate::redis::wire::config::Encryption;
+use crate::redis::wire::config::{Config, Location};
 use crate::redis::wire::node_url;
 use crate::redis::wire::precautions::Precautions;
 #[cfg(feature = "_tls")]
 use crate::redis::wire::tls::{TlsClient, TlsError, TlsOptions};
-use crate::redis::wire::unix;
 
 /// How to reach one node: its address and credentials.
 ///
@@ -74,7 +75,14 @@ struct Tls {
     system_roots_error: Option<Arc<str>>,
     /// The name to verify in the servers' certificates, instead of their host names.
     server_name: Option<String>,
+    /// Comes with a connector of fred.
+    host_mapping: Option<HostMapping>,
 }
+
+/// Returns the name to verify in the certificate of a cluster's server, if its announced host will not do. Gets
+/// that host, and the first seed that has a name.
+#[cfg(feature = "_tls")]
+pub(crate) type HostMapping = Arc<dyn Fn(&str, Option<&str>) -> Option<String> + Send + Sync>;
 
 /// What a new connection needs.
 pub(crate) struct Current {
@@ -100,11 +108,15 @@ impl NodeConfig {
     /// [`ConfigError::Url`] with the reason. The error quotes no part of the URL.
     pub fn from_url(text: &str) -> Result<Self, ConfigError> {
         let url = node_url::read(text)?;
+        let node = NodeConfig::new(url.config).ok_or_else(|| ConfigError::Url {
+            shown: "".into(),
+            reason: "it names no server".into(),
+        })?;
         let node = NodeConfig {
             sentinel_login: url.sentinel_login,
             partitions: url.partitions,
             restart_guard: url.restart_guard,
-            ..NodeConfig::from_fred(url.config)?
+            ..node
         };
         #[cfg(feature = "_tls")]
         let node = (node.clone().with_certificates(&TlsOptions::new())).unwrap_or_else(|error| {
@@ -115,29 +127,10 @@ impl NodeConfig {
         Ok(node)
     }
 
-    /// Takes a configuration of the `fred` client, for settings that a URL cannot have.
-    ///
-    /// Server, user, password, database, rustls connector, `tls_server_name` and a cluster's `TlsHostMapping` are
-    /// used. The rest is ignored, for instance the version of the protocol. A connector of native-tls is refused
-    /// when connecting. Sentinels get their password from
-    /// [`with_sentinel_credentials`](Self::with_sentinel_credentials).
-    ///
-    /// fred's `credential-provider` is not used, so give such credentials to
-    /// [`with_credentials`](Self::with_credentials). fred also drops a URL's `restart_guard=off`, so use
-    /// [the builder's setting](crate::RedlockBuilder::restart_guard).
-    ///
-    /// Connections go through fred itself only with [`through_fred`](crate::RedlockBuilder::through_fred).
-    ///
-    /// # Errors
-    /// [`ConfigError::Url`] if it names no server.
-    pub fn from_fred(mut config: Config) -> Result<Self, ConfigError> {
-        remove_brackets(&mut config.server);
-        let name = name_of(&config).ok_or_else(|| ConfigError::Url {
-            shown: "fred configuration".into(),
-            reason: "it names no server".into(),
-        })?;
-        Ok(NodeConfig {
-            name,
+    /// Returns a node with the default settings. `None` if `config` lists no server.
+    pub(crate) fn new(config: Config) -> Option<NodeConfig> {
+        Some(NodeConfig {
+            name: name_of(&config)?,
             config,
             credentials: None,
             sentinel_login: node_url::Login::default(),
@@ -152,6 +145,12 @@ impl NodeConfig {
             #[cfg(feature = "_tls")]
             tls: Tls::default(),
         })
+    }
+
+    #[cfg(all(feature = "fred", feature = "_tls"))]
+    pub(crate) fn with_host_mapping(mut self, mapping: Option<HostMapping>) -> NodeConfig {
+        self.tls.host_mapping = mapping;
+        self
     }
 
     /// Asks the provider for credentials for each connection. They replace those in the URL or the `fred` configuration.
@@ -263,7 +262,7 @@ impl NodeConfig {
     /// Returns whether connections are encrypted.
     #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     pub fn uses_tls(&self) -> bool {
-        self.config.tls.is_some()
+        self.config.uses_tls()
     }
 
     /// Uses these certificates in place of the system's.
@@ -285,7 +284,7 @@ impl NodeConfig {
     fn with_certificates(mut self, options: &TlsOptions) -> Result<Self, TlsError> {
         if self.uses_tls() {
             let client = options.client()?;
-            self.config.tls = Some(client.connector().into());
+            self.config.encryption = Encryption::Rustls(client.connector());
             self.tls.client = Some(client);
             self.tls.system_roots_error = None;
             self.tls.server_name = options.checked_server_name()?;
@@ -306,20 +305,22 @@ impl NodeConfig {
             .rsplit_once('/')
             .and_then(|(address, database)| Some((address, Some(database.parse().ok()?))));
         let (address, database) = with_database.unwrap_or((name, None));
-        let server = if address.starts_with('/') {
-            unix::server_at(address).ok()?
+        let location = if address.starts_with('/') {
+            Location::unix(address).ok()?
         } else {
             let group = address.rsplit_once('@');
             let (host, port) = group.map_or(address, |(_, sentinel)| sentinel).rsplit_once(':')?;
-            let host = host.trim_matches(['[', ']']);
-            let port = port.parse().ok()?;
+            let address = (host.trim_matches(['[', ']']).into(), port.parse().ok()?);
             match group {
-                Some((service, _)) => ServerConfig::new_sentinel(vec![(host, port)], service),
-                None => ServerConfig::new_centralized(host, port),
+                Some((service, _)) => Location::Sentinels {
+                    seeds: vec![address],
+                    service: service.into(),
+                },
+                None => Location::tcp(address),
             }
         };
         let config = Config {
-            server,
+            location,
             database,
             ..self.config.clone()
         };
@@ -330,7 +331,7 @@ impl NodeConfig {
         })
     }
 
-    /// Returns fred's configuration as it was given. Its credentials and certificates may be outdated; use `current` to
+    /// Returns the configuration as it was given. Its credentials and certificates may be outdated; use `current` to
     /// connect.
     pub(crate) fn config(&self) -> &Config {
         &self.config
@@ -363,7 +364,7 @@ impl NodeConfig {
     }
 
     pub(crate) fn is_on_cluster(&self) -> bool {
-        self.config.server.is_clustered()
+        matches!(self.config.location, Location::Cluster { .. })
     }
 
     /// Returns whether sentinels or a cluster replace the node's master when it fails.
@@ -382,8 +383,8 @@ impl NodeConfig {
 
     /// Returns the name under which the sentinels monitor the master. `None` unless the node is a Sentinel group.
     pub(crate) fn service(&self) -> Option<&str> {
-        match &self.config.server {
-            ServerConfig::Sentinel { service_name, .. } => Some(service_name),
+        match &self.config.location {
+            Location::Sentinels { service, .. } => Some(service),
             _ => None,
         }
     }
@@ -391,11 +392,13 @@ impl NodeConfig {
     /// Returns the addresses in the URL, from which the discovery of the master starts: sentinels, or a cluster's
     /// servers.
     pub(crate) fn seeds(&self) -> impl Iterator<Item = HostAndPort> {
-        self.config
-            .server
-            .hosts()
-            .into_iter()
-            .map(|server| host_and_port(&server))
+        let seeds = match &self.config.location {
+            Location::Tcp(server) => vec![server.address()],
+            #[cfg(unix)]
+            Location::Unix(_) => Vec::new(),
+            Location::Sentinels { seeds, .. } | Location::Cluster { seeds } => seeds.clone(),
+        };
+        seeds.into_iter()
     }
 
     /// Returns the address at which this client reaches the sentinel or server that is `announced`.
@@ -413,7 +416,7 @@ impl NodeConfig {
         Box::pin(async move {
             let mut config = self.config.clone();
             if let Some(announced) = master {
-                config.server = self.server_for(announced);
+                config.location = self.location_of(announced);
             }
             let current = self
                 .logged_in(config, self.credentials.as_ref(), no_credentials)
@@ -430,7 +433,7 @@ impl NodeConfig {
         }
         let node_url::Login { username, password } = self.sentinel_login.clone();
         let config = Config {
-            server: self.server_for(announced),
+            location: self.location_of(announced),
             username,
             password,
             database: None,
@@ -451,9 +454,8 @@ impl NodeConfig {
         (reachable != announced).then(|| format!("{} is mapped to {}", shown(announced), shown(reachable)))
     }
 
-    fn server_for(&self, announced: &HostAndPort) -> ServerConfig {
-        let (host, port) = self.reachable(announced);
-        ServerConfig::new_centralized(&**host, *port)
+    fn location_of(&self, announced: &HostAndPort) -> Location {
+        Location::tcp(self.reachable(announced).clone())
     }
 
     /// Adds the provider's credentials to `config`. `describe` explains the provider's error.
@@ -509,47 +511,38 @@ impl NodeConfig {
             current.precautions.tls_failure = answer
                 .failure
                 .map(|reason| format!("no new certificates: {reason}").into());
-            config.tls = Some(answer.value.connector().into());
+            config.encryption = Encryption::Rustls(answer.value.connector());
             client = Some(answer.value);
         }
-        let ServerConfig::Centralized { server } = &mut config.server else {
+        let Location::Tcp(server) = &mut config.location else {
             return Ok(current);
         };
         if let Some(name) = &self.tls.server_name {
-            server.tls_server_name = Some(name.into());
+            server.tls_name = Some(name.as_str().into());
         } else if let Some((announced, _)) = announced {
-            let reachable: Arc<str> = (*server.host).into();
+            let reachable = server.host.clone();
             // Only a name can be sent as SNI, so prefer the announced host to a reachable IP address.
             if reachable.parse::<std::net::IpAddr>().is_ok() {
-                server.tls_server_name = Some((&**announced).into());
+                server.tls_name = Some(announced.clone());
             }
             if let Some(client) = client {
                 let in_url = self.seeds().map(|(host, _)| host);
                 let hosts = in_url.chain([announced.clone(), reachable]);
-                config.tls = Some(client.also_accepting(hosts).into());
+                config.encryption = Encryption::Rustls(client.also_accepting(hosts));
             } else if let Some(name) = self.mapped_tls_name(announced) {
-                server.tls_server_name = Some(name.into());
+                server.tls_name = Some(name.into());
             }
         }
         Ok(current)
     }
 
-    /// Returns the name that fred's `TlsHostMapping` gives to a cluster's server that announces an IP address.
-    /// The default host is the first seed that has a name.
+    /// Returns the name that the host mapping gives to a cluster's server.
     #[cfg(feature = "_tls")]
     fn mapped_tls_name(&self, announced: &str) -> Option<String> {
-        use fred::types::config::TlsHostMapping;
-
-        let address = announced.parse().ok().filter(|_| self.is_on_cluster())?;
+        let mapping = self.tls.host_mapping.as_ref().filter(|_| self.is_on_cluster())?;
         let mut hosts = self.seeds().map(|(host, _)| host);
         let named_seed = hosts.find(|host| host.parse::<std::net::IpAddr>().is_err());
-        match &self.config.tls.as_ref()?.hostnames {
-            TlsHostMapping::None => None,
-            TlsHostMapping::DefaultHost => Some(named_seed?.to_string()),
-            TlsHostMapping::Custom(mapping) => {
-                mapping.map(&address, named_seed.as_deref().unwrap_or(announced))
-            }
-        }
+        mapping(announced, named_seed.as_deref())
     }
 
     #[cfg(not(feature = "_tls"))]
@@ -604,42 +597,16 @@ impl fmt::Debug for NodeConfig {
     }
 }
 
-/// Removes the brackets that fred keeps around an IPv6 address from a URL.
-fn remove_brackets(config: &mut ServerConfig) {
-    let servers = match config {
-        ServerConfig::Centralized { server } => std::slice::from_mut(server),
-        ServerConfig::Clustered { hosts, .. } | ServerConfig::Sentinel { hosts, .. } => hosts,
-        #[cfg(unix)]
-        ServerConfig::Unix { .. } => return,
-    };
-    for server in servers {
-        server.host = server.host.trim_matches(['[', ']']).into();
-    }
-}
-
-fn host_and_port(server: &Server) -> HostAndPort {
-    ((*server.host).into(), server.port)
-}
-
 /// Returns a node's name: its address and database, without credentials. `None` if `config` lists no server.
 fn name_of(config: &Config) -> Option<Arc<str>> {
-    let address = match &config.server {
-        ServerConfig::Centralized { server } => shown(&host_and_port(server)),
+    let address = match &config.location {
+        Location::Tcp(server) => shown(&server.address()),
         // Many groups share a service name, such as "mymaster", so the node's name includes a sentinel. Taking the
         // smallest address makes the name independent of the order in the URL.
-        ServerConfig::Sentinel {
-            hosts, service_name, ..
-        } => {
-            format!(
-                "{service_name}@{}",
-                shown(&hosts.iter().map(host_and_port).min()?)
-            )
-        }
+        Location::Sentinels { seeds, service } => format!("{service}@{}", shown(seeds.iter().min()?)),
         #[cfg(unix)]
-        ServerConfig::Unix { path } => path.display().to_string(),
-        ServerConfig::Clustered { hosts, .. } => {
-            format!("cluster@{}", shown(&hosts.iter().map(host_and_port).min()?))
-        }
+        Location::Unix(path) => path.display().to_string(),
+        Location::Cluster { seeds } => format!("cluster@{}", shown(seeds.iter().min()?)),
     };
     Some(match config.database {
         Some(database) if database > 0 => format!("{address}/{database}").into(),

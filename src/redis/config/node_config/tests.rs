@@ -9,8 +9,8 @@ fn config(url: &str) -> Config {
 }
 
 fn tcp(url: &str) -> (String, u16) {
-    match config(url).server {
-        ServerConfig::Centralized { server } => (server.host.to_string(), server.port),
+    match config(url).location {
+        Location::Tcp(server) => (server.host.to_string(), server.port),
         other => panic!("{other:?}"),
     }
 }
@@ -20,6 +20,7 @@ fn addresses() {
     assert_eq!(tcp("redis://db1.example"), ("db1.example".into(), 6379));
     assert_eq!(tcp("valkey://10.0.0.1:7000"), ("10.0.0.1".into(), 7000));
     assert_eq!(tcp("redis://[::1]:7001/3"), ("::1".into(), 7001));
+    assert_eq!(tcp("redis://%5B%3A%3A1%5D:7001"), ("::1".into(), 7001));
     for url in ["redis://h/3", "redis://h?db=3", "redis://h/3?db=3"] {
         assert_eq!(config(url).database, Some(3));
     }
@@ -76,9 +77,7 @@ fn sockets() {
         "unix:///run/r.sock?user=u&pass=p%40&db=2",
     ] {
         let parsed = config(url);
-        assert!(
-            matches!(parsed.server, ServerConfig::Unix { ref path } if path.as_os_str() == "/run/r.sock")
-        );
+        assert!(matches!(parsed.location, Location::Unix(ref path) if path.as_os_str() == "/run/r.sock"));
         assert_eq!(
             (parsed.database, parsed.password.as_deref()),
             (Some(2), Some("p@"))
@@ -211,35 +210,4 @@ fn tls_needs_feature() {
     let error = NodeConfig::from_url("rediss://h").unwrap_err().to_string();
     assert!(error.contains("feature \"tls\""), "{error}");
     assert!(error.contains("choose \"tls-aws-lc\" if"), "{error}");
-}
-
-#[test]
-fn fred_config_needs_server() {
-    assert_eq!(
-        &**NodeConfig::from_fred(Config::default()).unwrap().name(),
-        "127.0.0.1:6379"
-    );
-    let cluster = Config {
-        server: ServerConfig::new_clustered(Vec::<(String, u16)>::new()),
-        ..Config::default()
-    };
-    assert!(
-        NodeConfig::from_fred(cluster)
-            .unwrap_err()
-            .to_string()
-            .contains("it names no server")
-    );
-}
-
-#[test]
-fn fred_config_loses_the_brackets_of_ipv6() {
-    for url in [
-        "redis://[::1]:7000",
-        "redis-cluster://[::1]:7000",
-        "redis-sentinel://[::1]:7000?sentinelServiceName=locks",
-    ] {
-        let node = NodeConfig::from_fred(Config::from_url(url).unwrap()).unwrap();
-        assert_eq!(node.name(), NodeConfig::from_url(url).unwrap().name());
-        assert_eq!(Vec::from_iter(node.seeds()), [("::1".into(), 7000)]);
-    }
 }

@@ -24,6 +24,7 @@ use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::address::Addresses;
+use crate::redis::wire::carrier::Carrier;
 use crate::redis::wire::hedge::ConnectHedge;
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::{Progress, Stage};
@@ -53,8 +54,8 @@ pub(crate) struct Endpoint {
     pub(crate) common_prefix: Arc<str>,
     /// The connect timeout that the user configured.
     pub(crate) timeout: Duration,
-    /// Whether clients of fred carry the connections for locks and for subscriptions (T15).
-    pub(crate) is_through_fred: bool,
+    /// Carries the connections for locks and for subscriptions (T15). `None` means quorlock's own.
+    pub(crate) carrier: Option<&'static dyn Carrier>,
     /// Repeats an unusually slow attempt to open the connection for locks.
     pub(crate) lock_hedge: ConnectHedge,
     /// The same for the pub/sub connection, which takes another number of round trips to open.
@@ -149,20 +150,10 @@ impl Endpoint {
             Some((cluster, server)) => {
                 let retry_delay = self.lock_hedge.delay();
                 cluster
-                    .open_channel(
-                        server,
-                        route,
-                        &self.client_name,
-                        self.is_through_fred,
-                        retry_delay,
-                    )
+                    .open_channel(server, route, &self.client_name, self.carrier, retry_delay)
                     .await
             }
-            None => {
-                route
-                    .dial_for_locks(&self.client_name, self.is_through_fred)
-                    .await
-            }
+            None => route.dial_for_locks(&self.client_name, self.carrier).await,
         };
         if dialled
             .as_ref()

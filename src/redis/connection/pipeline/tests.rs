@@ -30,7 +30,7 @@ async fn resent_acquire_changes_the_generation() {
         master_within: Duration::ZERO,
         fails_when_refused: false,
         grace: TEST_TIMEOUT,
-        is_through_fred: false,
+        carrier: None,
         rules: Rules {
             window: TEST_TIMEOUT,
             is_window_set: true,

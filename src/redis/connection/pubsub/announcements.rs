@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use fred::types::Message;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::broadcast::{Receiver, error::RecvError};
+use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -33,6 +32,7 @@ use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault::{missing_rule, within};
 use crate::redis::wire::stage::Progress;
+use crate::redis::wire::transport::Messages;
 use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
@@ -187,7 +187,7 @@ struct Session {
     suffix: String,
     /// The IP address that the node's host name resolved to. `None` if the URL has no host name.
     peer: Option<SocketAddr>,
-    messages: Receiver<Message>,
+    messages: Messages,
     answer_timeout: Duration,
     /// At least the time that opening took, so that a slow server keeps its connection.
     ping_timeout: Duration,

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fred::types::Message;
-
 use crate::node::Listener;
 use crate::redis::scripts::announcement;
+use crate::redis::wire::transport::Message;
 
 /// A request to the task that owns the listeners.
 #[derive(Debug)]
@@ -153,11 +152,8 @@ impl Listeners {
         let Some(channel) = key.and_then(|key| self.channels.get(key)) else {
             return;
         };
-        let Some(text) = message.value.as_str() else {
-            return;
-        };
         for (_, listener) in &channel.listeners {
-            announcement::deliver(&text, listener);
+            announcement::deliver(&message.text, listener);
         }
     }
 }

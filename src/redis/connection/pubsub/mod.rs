@@ -5,13 +5,9 @@
 //! | `announcements.rs` | the task that subscribes, and reconnects |
 //! | `listeners.rs` | which local waiters listen to which channel |
 //! | `subscriber.rs` | opens the connection, which a cluster's slots share |
-//! | `transport.rs` | the interface of that connection |
-//! | `own.rs` | the implementation on quorlock's own connection, which is the default |
-//! | `through_fred.rs` | the implementation on a client of fred |
+//! | `own.rs` | subscribes on quorlock's own connection, which is the default |
 
 pub(crate) mod announcements;
 mod listeners;
 pub(crate) mod own;
 pub(crate) mod subscriber;
-mod through_fred;
-pub(crate) mod transport;

@@ -5,18 +5,16 @@ use std::future::{poll_fn, ready};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
-use fred::types::config::Server;
-use fred::types::{Message, MessageKind};
 use futures_util::future::BoxFuture;
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio_util::bytes::BytesMut;
 
-use super::transport::{MAX_UNREAD_MESSAGES, Opened, Transport};
 use crate::node::Fault;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
+use crate::redis::wire::transport::{MAX_UNREAD_MESSAGES, Message, Messages, Opened, Transport};
 
 /// An encoded command. A `PING` comes with the sender that reports its reply.
 type Command = (BytesMut, Option<oneshot::Sender<()>>);
@@ -79,15 +77,11 @@ impl Own {
                 other => vec![other],
             };
             match &parts[..] {
-                [kind, channel, Value::Text(text)]
-                    if matches!(kind.as_str(), Some("message" | "smessage")) =>
-                {
-                    let _ = self.messages.send(Message {
-                        channel: channel.as_str().unwrap_or_default().into(),
-                        value: text.as_slice().into(),
-                        kind: MessageKind::Message,
-                        server: Server::new("", 0),
-                    });
+                [kind, channel, text] if matches!(kind.as_str(), Some("message" | "smessage")) => {
+                    if let (Some(channel), Some(text)) = (channel.as_str(), text.as_str()) {
+                        let (channel, text) = (channel.into(), text.into());
+                        let _ = self.messages.send(Message { channel, text });
+                    }
                 }
                 [Value::Text(kind), ..] if kind.eq_ignore_ascii_case(b"pong") => {
                     if let Some(ping) = pings.pop_front() {
@@ -119,8 +113,8 @@ impl Own {
 }
 
 impl Transport for Own {
-    fn messages(&self) -> broadcast::Receiver<Message> {
-        self.messages.subscribe()
+    fn messages(&self) -> Messages {
+        Messages::new(self.messages.subscribe(), Some)
     }
 
     fn add_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {

@@ -7,18 +7,17 @@ use futures_util::FutureExt;
 use tokio::sync::SetOnce;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::transport::Transport;
-use super::{own, through_fred};
+use super::own;
 use crate::node::Fault;
 use crate::protocol::timeouts::HANDSHAKE_LIMIT;
 use crate::redis::config::login::Login;
 use crate::redis::connection::authentication::renew_credentials;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::discovery::route::Route;
-use crate::redis::wire::fred_client;
 use crate::redis::wire::handshake::Handshakes;
 use crate::redis::wire::pool::Pool;
 use crate::redis::wire::stage::Stage;
+use crate::redis::wire::transport::Transport;
 use crate::sys::runtime;
 
 /// A client's pub/sub connections on a cluster, one for each server.
@@ -58,10 +57,15 @@ impl Subscriber {
 
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
         let name = format!("{}/announcements", endpoint.client_name);
-        let connect = || match endpoint.is_through_fred && fred_client::has_sockets() {
-            // The session decides when to give up, because it knows whether the server is busy.
-            true => through_fred::connect(route, &name, endpoint.timeout.max(HANDSHAKE_LIMIT)).boxed(),
-            false => own::connect(route, &name),
+        // The session decides when to give up, because it knows whether the server is busy.
+        let limit = endpoint.timeout.max(HANDSHAKE_LIMIT);
+        let connect = || match endpoint.carrier.filter(|carrier| carrier.has_sockets()) {
+            Some(carrier) => {
+                let name = &name;
+                let open = move |config, peer| carrier.open_for_subscriptions(config, peer, name, limit);
+                route.dial_with(open).boxed()
+            }
+            None => own::connect(route, &name),
         };
         let handshakes = Handshakes::new(endpoint.time.shortest_round_trip());
         let (transport, running) = handshakes.track(endpoint.pubsub_hedge.open(connect)).await?;

@@ -1,4 +1,4 @@
-//! Parses a node's URL into a configuration for the client library, fred.
+//! Parses a node's URL into the configuration of its connections.
 //!
 //! The scheme selects a standalone server over TCP or a Unix socket, a Sentinel group, or a cluster. Parsing is strict:
 //! an unknown parameter is an error.
@@ -24,7 +24,7 @@ pub(crate) use self::advice::{misplaced_password, reject_zone};
 pub(crate) use self::parsed::MAX_PARTITIONS;
 pub(crate) use self::parsed::{Login, NodeUrl};
 use self::seeded::{parse_cluster_url, parse_sentinel_url};
-#[cfg(not(feature = "_tls"))]
+#[cfg(all(feature = "fred", not(feature = "_tls")))]
 pub(crate) use self::standalone::NEEDS_TLS;
 use self::standalone::{tcp_config, unix_config};
 use crate::options::ConfigError;

@@ -1,6 +1,6 @@
-//! The result of parsing a node's URL: fred's configuration, and the settings that fred has no place for.
+//! The result of parsing a node's URL: the configuration of a connection, and the node's other settings.
 
-use fred::types::config::Config;
+use crate::redis::wire::config::Config;
 
 /// The limit for `?partitions=`. Each partition has its own heartbeats, so more would put a noticeable load on the cluster.
 pub(crate) const MAX_PARTITIONS: usize = 64;

@@ -3,12 +3,12 @@
 //! Such a URL does not name the master. It lists *seeds*, the servers that the client first asks for the master: the
 //! URL's host, and one more for each `node` parameter.
 
-use fred::types::config::ServerConfig;
 use url::Url;
 
 use super::advice::{SENTINEL_URL, reject_zone, unknown_parameter};
 use super::parsed::{Login, MAX_PARTITIONS, NodeUrl};
 use super::standalone::{DEFAULT_PORT, host, tcp_config};
+use crate::redis::wire::config::{HostAndPort, Location};
 
 const SENTINEL_PORT: u16 = 26379;
 const SENTINEL_PARAMETERS: &str =
@@ -18,10 +18,10 @@ const SENTINEL_PARAMETERS: &str =
 /// URL.
 pub(super) fn parse_cluster_url(text: &str, url: &Url, uses_tls: bool) -> Result<NodeUrl, String> {
     let mut partitions = None;
-    let mut hosts = vec![(host(url)?, url.port().unwrap_or(DEFAULT_PORT))];
+    let mut seeds = vec![(host(url)?, url.port().unwrap_or(DEFAULT_PORT))];
     for (name, value) in url.query_pairs() {
         match &*name {
-            "node" => hosts.push(parse_seed(&value, DEFAULT_PORT)?),
+            "node" => seeds.push(parse_seed(&value, DEFAULT_PORT)?),
             "partitions" if partitions.is_some() => {
                 return Err("the parameter \"partitions\" is given twice".into());
             }
@@ -54,7 +54,7 @@ pub(super) fn parse_cluster_url(text: &str, url: &Url, uses_tls: bool) -> Result
     if config.database.is_some_and(|number| number != 0) {
         return Err("quorlock uses only database 0 of a cluster".into());
     }
-    config.server = ServerConfig::new_clustered(hosts);
+    config.location = Location::Cluster { seeds };
     Ok(NodeUrl {
         config,
         sentinel_login: Login::default(),
@@ -66,7 +66,7 @@ pub(super) fn parse_cluster_url(text: &str, url: &Url, uses_tls: bool) -> Result
 /// Parses a Sentinel group's URL. Its host and port are a sentinel's, but its credentials and its database are the
 /// master's.
 pub(super) fn parse_sentinel_url(text: &str, url: &Url, uses_tls: bool) -> Result<NodeUrl, String> {
-    let mut hosts = vec![(host(url)?, url.port().unwrap_or(SENTINEL_PORT))];
+    let mut seeds = vec![(host(url)?, url.port().unwrap_or(SENTINEL_PORT))];
     let mut service = None;
     let mut login = Login::default();
     let mut rest = url.clone();
@@ -79,7 +79,7 @@ pub(super) fn parse_sentinel_url(text: &str, url: &Url, uses_tls: bool) -> Resul
             "sentinelUsername" => &mut login.username,
             "sentinelPassword" => &mut login.password,
             "node" => {
-                hosts.push(parse_seed(&value, SENTINEL_PORT)?);
+                seeds.push(parse_seed(&value, SENTINEL_PORT)?);
                 continue;
             }
             "db" => {
@@ -111,7 +111,7 @@ pub(super) fn parse_sentinel_url(text: &str, url: &Url, uses_tls: bool) -> Resul
         );
     }
     let mut config = tcp_config(text, &rest, uses_tls)?;
-    config.server = ServerConfig::new_sentinel(hosts, service);
+    config.location = Location::Sentinels { seeds, service };
     Ok(NodeUrl {
         config,
         sentinel_login: login,
@@ -121,7 +121,7 @@ pub(super) fn parse_sentinel_url(text: &str, url: &Url, uses_tls: bool) -> Resul
 }
 
 /// Parses the value of a `node` parameter: the address of a further sentinel or cluster server.
-fn parse_seed(text: &str, default_port: u16) -> Result<(String, u16), String> {
+fn parse_seed(text: &str, default_port: u16) -> Result<HostAndPort, String> {
     reject_zone(text)?;
     let is_bare_address = !text.contains(['@', '/', '?', '#', ',']);
     let url = if is_bare_address {

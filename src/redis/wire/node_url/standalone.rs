@@ -2,12 +2,13 @@
 //!
 //! The URLs of Sentinel groups and clusters build on the TCP form.
 
-use fred::types::config::{Config, Server, ServerConfig};
+use std::sync::Arc;
+
 use percent_encoding::percent_decode_str;
 use url::{Host, Url};
 
 use super::advice::{ALWAYS_VERIFIED, unknown_parameter};
-use crate::redis::wire::unix;
+use crate::redis::wire::config::{Config, Encryption, Location};
 
 const SLASH_ADVICE: &str = "write %2F for a '/' in a password";
 pub(super) const DEFAULT_PORT: u16 = 6379;
@@ -15,14 +16,15 @@ pub(super) const DEFAULT_PORT: u16 = 6379;
 pub(crate) const NEEDS_TLS: &str = "TLS needs quorlock's feature \"tls\" or \"tls-aws-lc\", which this build does not have: \
      choose \"tls-aws-lc\" if your program's rustls uses aws-lc-rs, its default provider, and otherwise \"tls\"";
 
-pub(super) fn host(url: &Url) -> Result<String, String> {
+pub(super) fn host(url: &Url) -> Result<Arc<str>, String> {
     match url.host() {
         Some(Host::Domain(name)) if name.contains(['&', '=']) => {
             Err("write a '?' in front of the first parameter".into())
         }
-        Some(Host::Domain(name)) if !name.is_empty() => decoded(name),
-        Some(Host::Ipv4(ip)) => Ok(ip.to_string()),
-        Some(Host::Ipv6(ip)) => Ok(ip.to_string()),
+        // The brackets of an IPv6 address may be percent-encoded.
+        Some(Host::Domain(name)) if !name.is_empty() => Ok(decoded(name)?.trim_matches(['[', ']']).into()),
+        Some(Host::Ipv4(ip)) => Ok(ip.to_string().into()),
+        Some(Host::Ipv6(ip)) => Ok(ip.to_string().into()),
         _ => Err("it has no host".into()),
     }
 }
@@ -59,34 +61,27 @@ pub(super) fn tcp_config(text: &str, url: &Url, uses_tls: bool) -> Result<Config
     }
     let password = url.password().map(decoded).transpose()?;
     let port = url.port().unwrap_or(DEFAULT_PORT);
-    let config = Config {
-        server: ServerConfig::Centralized {
-            server: Server::new(host, port),
-        },
+    Ok(Config {
+        location: Location::tcp((host, port)),
         username,
         password,
         database: number,
-        ..Config::default()
-    };
-    if uses_tls { with_tls(config) } else { Ok(config) }
-}
-
-/// Enables TLS with a placeholder connector that trusts no certificate. [`NodeConfig`](crate::redis::NodeConfig)
-/// replaces it with the configured one.
-#[cfg(feature = "_tls")]
-fn with_tls(config: Config) -> Result<Config, String> {
-    let connector = crate::redis::wire::tls::TlsOptions::default()
-        .trusting(rustls::RootCertStore::empty(), Vec::new())
-        .map(|client| client.connector())
-        .map_err(|error| error.to_string())?;
-    Ok(Config {
-        tls: Some(connector.into()),
-        ..config
+        encryption: if uses_tls { tls()? } else { Encryption::Off },
     })
 }
 
+/// Returns a placeholder connector that trusts no certificate. [`NodeConfig`](crate::redis::NodeConfig)
+/// replaces it with the configured one.
+#[cfg(feature = "_tls")]
+fn tls() -> Result<Encryption, String> {
+    crate::redis::wire::tls::TlsOptions::default()
+        .trusting(rustls::RootCertStore::empty(), Vec::new())
+        .map(|client| Encryption::Rustls(client.connector()))
+        .map_err(|error| error.to_string())
+}
+
 #[cfg(not(feature = "_tls"))]
-fn with_tls(_: Config) -> Result<Config, String> {
+fn tls() -> Result<Encryption, String> {
     Err(NEEDS_TLS.into())
 }
 
@@ -100,10 +95,7 @@ pub(super) fn unix_config(url: &Url) -> Result<Config, String> {
         return Err("it has no path".into());
     }
     reject_fragment(url)?;
-    let mut config = Config {
-        server: unix::server_at(&path)?,
-        ..Config::default()
-    };
+    let mut config = Config::new(Location::unix(&path)?);
     for (name, value) in url.query_pairs() {
         match &*name {
             "db" => config.database = Some(database(&value, "the parameter \"db\"")?),

@@ -1,28 +1,30 @@
 //! A [`Transport`] on a client of fred (T15).
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fred::clients::Client;
 use fred::interfaces::{ClientLike, EventInterface, PubsubInterface};
 use fred::types::config::PerformanceConfig;
-use fred::types::{CustomCommand, Message, Value};
+use fred::types::{CustomCommand, Value};
 use futures_util::future::{BoxFuture, FutureExt, try_join_all};
-use tokio::sync::broadcast::Receiver;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::transport::{MAX_UNREAD_MESSAGES, Opened, Running, Transport};
+use super::client::{self, refusal};
 use crate::node::Fault;
-use crate::redis::discovery::route::Route;
-use crate::redis::wire::fred_client::{self, refusal};
+use crate::redis::wire::config::Config;
 use crate::redis::wire::handshake;
+use crate::redis::wire::transport::{MAX_UNREAD_MESSAGES, Message, Messages, Opened, Running, Transport};
 
-/// Connects to the address that `route` has chosen, and gives the connection this `name`.
-pub(super) async fn connect(route: &Route, name: &str, timeout: Duration) -> Result<Opened, Fault> {
-    route.check_port().await?;
-    if route.config.uses_tls()
-        && let Some(server) = route.peer.or_else(|| route.configured_address())
-    {
+/// Connects to `peer`, authenticates, and gives the connection this `name`.
+pub(super) async fn open(
+    config: &Config,
+    peer: Option<SocketAddr>,
+    name: &str,
+    timeout: Duration,
+) -> Result<Opened, Fault> {
+    if let Some(server) = peer.filter(|_| config.uses_tls()) {
         handshake::begin(server);
     }
     let performance = PerformanceConfig {
@@ -30,12 +32,7 @@ pub(super) async fn connect(route: &Route, name: &str, timeout: Duration) -> Res
         broadcast_channel_capacity: MAX_UNREAD_MESSAGES,
         ..Default::default()
     };
-    let start = |config| {
-        let performance = performance.clone();
-        async move { fred_client::start(&config, route.peer, performance).await }
-    };
-    let started = route.login.attempt(&route.config, start).await;
-    let (client, task) = started.map_err(|fault| route.explain(fault))?;
+    let (client, task) = client::start(config, peer, performance).await?;
     let task = AbortOnDropHandle::new(task);
     // The first poll queues the command. Its reply is of no interest, because the user may lack the permission.
     let naming = client.custom::<Value, &str>(command("CLIENT"), vec!["SETNAME", name]);
@@ -50,8 +47,13 @@ pub(super) async fn connect(route: &Route, name: &str, timeout: Duration) -> Res
 }
 
 impl Transport for Client {
-    fn messages(&self) -> Receiver<Message> {
-        self.message_rx()
+    fn messages(&self) -> Messages {
+        Messages::new(self.message_rx(), |message| {
+            Some(Message {
+                channel: (*message.channel).into(),
+                text: message.value.as_str()?.into(),
+            })
+        })
     }
 
     fn add_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {

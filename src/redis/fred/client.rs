@@ -8,16 +8,17 @@ use fred::clients::Client;
 use fred::error::{Error, ErrorKind};
 use fred::interfaces::{AuthInterface, ClientLike};
 use fred::socket2::TcpKeepalive;
-use fred::types::config::{Config, ConnectionConfig, PerformanceConfig, ServerConfig, TcpConfig};
+use fred::types::config::{ConnectionConfig, PerformanceConfig, TcpConfig};
 use fred::types::{ConnectHandle, RespVersion};
 use futures_util::FutureExt;
 use tokio::task::AbortHandle;
 
-use super::address::pinned;
-use super::fault::{self, ErrKind};
-use super::stage::Stage;
+use super::config::for_fred;
 use crate::node::{Fault, Unfit};
 use crate::protocol::timeouts::TCP_KEEPALIVE;
+use crate::redis::wire::config::Config;
+use crate::redis::wire::fault::{self, ErrKind};
+use crate::redis::wire::stage::Stage;
 
 /// Ends a client's task unless the client has connected.
 struct Opening(Option<AbortHandle>);
@@ -30,24 +31,16 @@ impl Drop for Opening {
     }
 }
 
-/// Returns whether fred can open connections. It cannot use a simulation's streams.
-pub(crate) fn has_sockets() -> bool {
-    cfg_select! {
-        feature = "simulation" => super::socket::DIAL.with_borrow(Option::is_none),
-        _ => true,
-    }
-}
-
 /// Connects to `peer` (`None`: to the configured address), logs in, and switches to RESP3 (T17). The client
 /// stays in database 0. Dropping the future closes the connection.
 ///
 /// The returned task owns the socket. The caller must abort it, because dropping only the client would leak both.
-pub(crate) async fn start(
+pub(super) async fn start(
     config: &Config,
     peer: Option<SocketAddr>,
     performance: PerformanceConfig,
 ) -> Result<(Client, ConnectHandle), Fault> {
-    let mut config = allowed_fields(pinned(config, peer))?;
+    let mut config = for_fred(config, peer)?;
     let stage = match config.uses_tls() {
         true => Stage::ConnectingOrTls,
         false => Stage::ConnectingOrReply,
@@ -78,31 +71,6 @@ pub(crate) async fn start(
     Ok((client, task))
 }
 
-/// Returns a configuration with only the server, the login and the TLS connector of `config` (T18).
-fn allowed_fields(config: Config) -> Result<Config, Fault> {
-    let needs_tls = match config.server {
-        ServerConfig::Centralized { .. } => config.uses_tls(),
-        #[cfg(unix)]
-        ServerConfig::Unix { .. } => false,
-        _ => return Err(Fault::disconnected("more than one server configured")),
-    };
-    #[cfg(not(feature = "_tls"))]
-    if needs_tls {
-        return Err(Fault::disconnected(super::node_url::NEEDS_TLS));
-    }
-    Ok(Config {
-        server: config.server,
-        username: config.username,
-        password: config.password,
-        #[cfg(feature = "_tls")]
-        tls: match config.tls.filter(|_| needs_tls) {
-            Some(tls) => Some(super::tls::only_rustls(&tls.connector)?.clone().into()),
-            None => None,
-        },
-        ..Config::default()
-    })
-}
-
 /// Returns the settings of each client of fred: no retries, and the socket options of quorlock's own connections.
 fn settings(timeout: Duration) -> ConnectionConfig {
     let keepalive = TcpKeepalive::new()
@@ -129,7 +97,7 @@ fn settings(timeout: Duration) -> ConnectionConfig {
 }
 
 /// Returns the fault of a connection that has ended. Each such fault says that a request may have run (T16).
-pub(crate) fn loss(error: &Error) -> Fault {
+pub(super) fn loss(error: &Error) -> Fault {
     // fred keeps only the `Debug` text of an I/O error.
     let details = error.details();
     let after_code = details.strip_prefix("Os { code: ");
@@ -150,7 +118,7 @@ pub(crate) fn loss(error: &Error) -> Fault {
 }
 
 /// Returns the fault of a command that cannot have set a lock's key. It must not serve lock requests (T16).
-pub(crate) fn refusal(error: &Error) -> Fault {
+pub(super) fn refusal(error: &Error) -> Fault {
     match error.kind() {
         ErrorKind::Timeout => Fault::silence(),
         // fred also reports this kind if the server closes the connection during the login.
@@ -175,32 +143,7 @@ fn hello_fault(error: &Error) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use fred::types::config::Blocking;
-
     use super::*;
-
-    #[test]
-    fn fred_gets_only_the_server_and_the_login() {
-        let allowed = Config::from_url("redis://user:secret@127.0.0.1:7000").unwrap();
-        let given = Config {
-            fail_fast: false,
-            version: RespVersion::RESP3,
-            blocking: Blocking::Interrupt,
-            database: Some(3),
-            ..allowed.clone()
-        };
-        assert_eq!(allowed_fields(given).unwrap(), allowed);
-    }
-
-    #[test]
-    fn fred_never_finds_a_master_by_itself() {
-        for url in [
-            "redis-cluster://127.0.0.1:7000",
-            "redis-sentinel://127.0.0.1:7000?sentinelServiceName=locks",
-        ] {
-            assert!(allowed_fields(Config::from_url(url).unwrap()).is_err(), "{url}");
-        }
-    }
 
     #[test]
     fn no_error_of_fred_says_that_a_request_did_not_run() {

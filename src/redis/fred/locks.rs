@@ -11,7 +11,7 @@ use std::time::Duration;
 use fred::clients::Client;
 use fred::error::{Error, ErrorKind};
 use fred::interfaces::{ClientLike, MetricsInterface};
-use fred::types::config::{Config, PerformanceConfig};
+use fred::types::config::PerformanceConfig;
 use fred::types::{ConnectHandle, CustomCommand, Resp3Frame};
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use futures_util::stream::{self, StreamExt};
@@ -21,11 +21,12 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::bytes::Bytes;
 
-use super::fred_client::{self, loss};
-use super::resp::Value;
-use super::socket::{Channel, Connection};
+use super::client::{self, loss};
 use crate::node::Fault;
 use crate::protocol::node::fault::reason::Cause;
+use crate::redis::wire::config::Config;
+use crate::redis::wire::resp::Value;
+use crate::redis::wire::socket::{Channel, Connection};
 
 /// How long a dropped connection may take to write the commands that are still in fred's queue.
 const LAST_WRITES: Duration = Duration::from_millis(50);
@@ -36,26 +37,20 @@ const MESSAGE_LENGTHS: std::ops::Range<usize> = 3..6;
 type Reply = BoxFuture<'static, Result<Resp3Frame, Error>>;
 
 /// As [`Connection::open`], but `peer` is `None` only for a Unix socket.
-#[inline(never)]
-pub(crate) fn open<'a>(
-    config: &'a Config,
+pub(super) async fn open(
+    config: &Config,
     peer: Option<SocketAddr>,
-    client_name: &'a str,
-) -> BoxFuture<'a, Result<Connection, Fault>> {
-    if !fred_client::has_sockets() {
-        return Connection::open(config, peer, client_name);
-    }
-    Box::pin(async move {
-        match connect(config, peer, client_name).await {
-            // fred reports such a failure, for example a rejected certificate, only as text. quorlock's own connection
-            // meets the same failure, and can name its cause and its cure (T11).
-            Err(fault @ Fault::Disconnected { .. }) if !fault.has_cause(Cause::Refused) => {
-                Connection::open(config, peer, client_name).await?;
-                Err(fault)
-            }
-            outcome => outcome,
+    client_name: &str,
+) -> Result<Connection, Fault> {
+    match connect(config, peer, client_name).await {
+        // fred reports such a failure, for example a rejected certificate, only as text. quorlock's own connection
+        // meets the same failure, and can name its cause and its cure (T11).
+        Err(fault @ Fault::Disconnected { .. }) if !fault.has_cause(Cause::Refused) => {
+            Connection::open(config, peer, client_name).await?;
+            Err(fault)
         }
-    })
+        outcome => outcome,
+    }
 }
 
 async fn connect(config: &Config, peer: Option<SocketAddr>, client_name: &str) -> Result<Connection, Fault> {
@@ -66,7 +61,7 @@ async fn connect(config: &Config, peer: Option<SocketAddr>, client_name: &str) -
     };
     let (client, task) = tokio::select! {
         biased;
-        started = fred_client::start(config, peer, performance) => started?,
+        started = client::start(config, peer, performance) => started?,
         fault = watch_handshake(config, peer) => return Err(fault),
     };
     let socket = Arc::new(Socket {
@@ -105,10 +100,12 @@ async fn watch_handshake(config: &Config, peer: Option<SocketAddr>) -> Fault {
     if config.uses_tls()
         && let Some(address) = peer
     {
-        let fault = super::tls::watch_handshake(address).await;
+        use crate::redis::wire::{stage::Progress, tls};
+
+        let fault = tls::watch_handshake(address).await;
         // The port answers plain text, but it may accept TLS, too. fred does not tell when its handshake has
         // ended, so only another handshake shows that.
-        let own = super::stage::Progress::default().track(Connection::connect(config, peer));
+        let own = Progress::default().track(Connection::connect(config, peer));
         if own.await.is_err_and(|own| own == fault) {
             return fault;
         }
@@ -268,9 +265,9 @@ mod tests {
     #[tokio::test]
     async fn replies_are_those_of_the_own_connection() {
         let testbed = Testbed::start(1).await.unwrap();
-        let config = Config::from_url(&testbed.urls()[0]).unwrap();
-        let mut own = Connection::open(&config, None, "test").await.unwrap();
-        let mut fred = open(&config, None, "test").await.unwrap();
+        let node = crate::NodeConfig::from_url(&testbed.urls()[0]).unwrap();
+        let mut own = Connection::open(node.config(), None, "test").await.unwrap();
+        let mut fred = open(node.config(), None, "test").await.unwrap();
         let words = [
             "MSET",
             "m",
