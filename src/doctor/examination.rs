@@ -7,7 +7,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use fred::types::config::{Config, ServerConfig};
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
@@ -31,6 +30,7 @@ use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::table::table_key;
 use crate::redis::wire::address::Addresses;
+use crate::redis::wire::config::Config;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::{Connection, authentication};
 use crate::redis::wire::stage::Progress;
@@ -331,10 +331,8 @@ fn subscribers(answer: &Value) -> Option<i64> {
 
 /// Identifies the machine that a server runs on, to detect nodes that would fail together.
 fn host(config: &Config, peer: Option<IpAddr>) -> Arc<str> {
-    let address = match &config.server {
-        ServerConfig::Centralized { server } => peer.map_or_else(|| server.host.parse().ok(), Some),
-        _ => None,
-    };
+    let server = config.tcp_server();
+    let address = server.and_then(|server| peer.or_else(|| server.host.parse().ok()));
     match address {
         Some(address) if !address.is_loopback() => address.to_string().into(),
         // A loopback address, or a Unix socket.

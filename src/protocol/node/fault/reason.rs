@@ -66,7 +66,9 @@ pub(crate) enum Stage {
     Tls,
     Reply,
     /// fred does not tell when the server has accepted the connection, so these two count as the later stage (T15).
+    #[allow(dead_code, reason = "a build may have no carrier")]
     ConnectingOrTls,
+    #[allow(dead_code, reason = "a build may have no carrier")]
     ConnectingOrReply,
 }
 
