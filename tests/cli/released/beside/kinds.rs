@@ -16,7 +16,7 @@ async fn share(tool: &Tool, option: &str) -> (Running, Value) {
 }
 
 /// Checks that each tool keeps the other out of a lock, and then hands it over with a larger token.
-async fn assert_exclusion(tools: &[Tool; 2], resource: &str) {
+pub(super) async fn assert_exclusion(tools: &[Tool; 2], resource: &str) {
     for (one, other) in [(&tools[0], &tools[1]), (&tools[1], &tools[0])] {
         let (holder, token) = one.hold("run --wait 30s", resource).await;
         other.ends(&format!("run --wait 1s {resource} -- true"), 75).await;

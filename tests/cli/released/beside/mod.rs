@@ -6,6 +6,7 @@ mod counters;
 mod holding;
 mod jobs;
 mod kinds;
+mod urls;
 mod waiting;
 
 use std::env;
