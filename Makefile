@@ -15,11 +15,11 @@ WITH_FRED := QUORLOCK_TEST_THROUGH_FRED=1
 
 # An incremental build is slower the first time, so these targets use one only after `make quick` or scripts/test has begun it.
 ifeq ($(wildcard $(or $(CARGO_TARGET_DIR),target)/debug/incremental/quorlock_common-*),)
-test thorough lint compat: export CARGO_INCREMENTAL := 0
+test thorough lint compat without-fred: export CARGO_INCREMENTAL := 0
 endif
 
 .PHONY: help demo demo-fencing quick test thorough stress trial lint docs options compat matrix portability library advisories binary \
-	latency bench release-check plain-cargo
+	latency bench release-check plain-cargo without-fred
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -101,6 +101,18 @@ plain-cargo: ## what people and editors run without our scripts
 	$(CARGO) test --quiet
 	$(CARGO) check --quiet --workspace --all-targets
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --quiet
+
+BESIDE_FRED := blocking,cli,metrics,metrics-0_25,mock,postgres,serde,sqlx,tls,tls-aws-lc
+
+# `cargo tree` checks every other feature, without building any.
+without-fred: ## the library without its default feature, alone and with `tls`: lints, and locks on real servers
+	@scripts/setup
+	crates=$$($(CARGO) tree --package quorlock --no-default-features --features $(BESIDE_FRED) --edges normal --prefix none) \
+		&& ! echo "$$crates" | grep '^fred '
+	$(CARGO) clippy --quiet --package quorlock --no-default-features -- -D warnings
+	$(CARGO) clippy --quiet --package quorlock --no-default-features --features tls -- -D warnings
+	scripts/off-disk $(CARGO) test --quiet --package quorlock-without-fred
+	scripts/off-disk $(CARGO) test --quiet --package quorlock-without-fred --features tls
 
 options: ## rewrites docs/reference/tool/options.md from the tool's definitions
 	QUORLOCK_WRITE_OPTIONS=1 scripts/test --bins -- the_page_of_options

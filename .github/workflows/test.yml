@@ -24,7 +24,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [test thorough compat, lint docs plain-cargo, demo trial NAME=install, release-check STEPS=semver]
+        targets: [test thorough compat, lint docs plain-cargo without-fred, demo trial NAME=install, release-check STEPS=semver]
     steps:
       - uses: actions/checkout@v5
         with:
