@@ -3,7 +3,7 @@
 //! Every way to connect goes through `start`, which validates the settings and opens the connections in the background.
 //! The public methods differ only in how they wait for a quorum. Simulations pass their own nodes instead.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -164,7 +164,7 @@ impl RedlockBuilder {
             closed: CancellationToken::new(),
         };
         // Connect now to the partitions of the resources given to `for_resources`, or to all if none were given.
-        let named: BTreeSet<_> = self
+        let named: HashSet<_> = self
             .first_resources
             .iter()
             .map(|name| partition_of(name, count))

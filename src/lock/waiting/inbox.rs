@@ -1,6 +1,6 @@
 //! The channel in which the nodes wake this client. All its waits share one subscription.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ struct Open {
     state: InboxState,
     /// The nodes that have counted a test message since the subscription last changed.
     /// A proxy may count no subscribers, so only these nodes drop an entry whose wake-up reaches nobody (W5).
-    counted: BTreeSet<usize>,
+    counted: HashSet<usize>,
 }
 
 impl Inbox {
@@ -87,7 +87,7 @@ impl Inbox {
             subscription,
             until,
             state: InboxState::Closed,
-            counted: BTreeSet::new(),
+            counted: HashSet::new(),
         }
     }
 

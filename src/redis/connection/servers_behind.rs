@@ -5,7 +5,7 @@
 //! The check opens many connections, with which a fleet of clients would flood the servers. So it is left to
 //! `doctor`, `init`, and a client that cannot connect because it finds replicas (R1).
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub(crate) async fn several_servers(
     );
     let infos = read_infos(&mut connections, limit).await;
     // A sentinel has no role, and is left out.
-    let is_master_by_run_id: BTreeMap<&str, bool> = infos
+    let is_master_by_run_id: HashMap<&str, bool> = infos
         .iter()
         .filter_map(|info| Some((info.text("run_id")?, info.text("role")? == "master")))
         .collect();

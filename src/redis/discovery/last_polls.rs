@@ -6,7 +6,7 @@
 //!
 //! The mutexes here are held only to copy or replace a value, so a blocked runtime never holds one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::protocol::set::poll::Count;
@@ -31,7 +31,7 @@ pub(super) type LastPoll = Arc<Entry>;
 /// The last polls by the name of their node. A result ends with its node, so a group that leaves the node set
 /// and returns with other sentinels starts afresh.
 #[derive(Clone, Default)]
-pub(crate) struct LastPolls(Arc<Mutex<BTreeMap<String, Weak<Entry>>>>);
+pub(crate) struct LastPolls(Arc<Mutex<HashMap<String, Weak<Entry>>>>);
 
 impl LastPolls {
     pub(super) fn of(&self, name: &str) -> LastPoll {

@@ -3,12 +3,12 @@
 //! `spawn_blocking` is not suitable: a DNS server or a file system may hang, and a runtime waits for its blocking tasks
 //! at shutdown.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::env;
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, LazyLock, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::sys::reports;
 const PIPE_WAIT: Duration = Duration::from_millis(100);
 
 /// The pipes and terminals that this process has begun to read.
-static PIPES: Mutex<BTreeMap<PathBuf, Arc<Pipe>>> = Mutex::new(BTreeMap::new());
+static PIPES: LazyLock<Mutex<HashMap<PathBuf, Arc<Pipe>>>> = LazyLock::new(Mutex::default);
 
 #[derive(Default)]
 struct Pipe {

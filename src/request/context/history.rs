@@ -3,7 +3,7 @@
 //! They are used to choose a TTL automatically. The history also records which warnings were logged, so that they
 //! do not flood the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +24,17 @@ pub(crate) struct History {
     /// Recent durations of acquire attempts. Attempts that timed out are included, so that a learned TTL grows if it is
     /// too short for the nodes' latency.
     attempts: Recent,
-    tight_ttl_warnings: BTreeSet<Label>,
-    shortened_ttl_warnings: BTreeSet<Label>,
-    ignored_wait_warnings: BTreeSet<&'static Location<'static>>,
+    warnings: HashSet<Warning>,
     limit_warnings: BTreeSet<(Arc<str>, u16)>,
     last_overload_warning: Option<Instant>,
+}
+
+/// A warning that is logged once for each label, or for each place in the caller's source.
+#[derive(PartialEq, Eq, Hash)]
+enum Warning {
+    TightTtl(Label),
+    ShortenedTtl(Label),
+    IgnoredWait(&'static Location<'static>),
 }
 
 impl History {
@@ -59,18 +65,18 @@ impl History {
     /// Records the warning that this label's TTL was shortened to the guard window. Returns `true` the first time, when the
     /// caller should log it.
     pub(crate) fn mark_shortened(&mut self, label: Label) -> bool {
-        self.shortened_ttl_warnings.insert(label)
+        self.warnings.insert(Warning::ShortenedTtl(label))
     }
 
     /// Records the warning that the request from this place in the source has a wait without effect. Returns `true` the first time.
     pub(crate) fn mark_ignored_wait(&mut self, location: &'static Location<'static>) -> bool {
-        self.ignored_wait_warnings.insert(location)
+        self.warnings.insert(Warning::IgnoredWait(location))
     }
 
     /// Records the warning that a lock with this label was held for most of its TTL without renewal. Returns `true` the
     /// first time, when the caller should log it.
     pub(crate) fn mark_tight_ttl_warned(&mut self, label: Label) -> bool {
-        self.tight_ttl_warnings.insert(label)
+        self.warnings.insert(Warning::TightTtl(label))
     }
 
     /// Records the warning that a lock's queue passes over calls. Returns `true` at most once a minute, when the caller should log it.

@@ -1,6 +1,7 @@
 //! Estimates how many clients wait for a lock whose nodes keep no queue, so that each polls less often when there are many (W9).
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::hash::Hash;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -17,8 +18,8 @@ const MOST_COUNTED: usize = 1_024;
 #[derive(Default)]
 pub(super) struct Contenders {
     /// The processes that have announced their wait, and no release since.
-    announced: BTreeMap<u64, Instant>,
-    holders: BTreeMap<ClientId, Instant>,
+    announced: HashMap<u64, Instant>,
+    holders: HashMap<ClientId, Instant>,
 }
 
 impl Contenders {
@@ -58,7 +59,7 @@ impl Contenders {
     }
 }
 
-fn note<K: Ord>(rivals: &mut BTreeMap<K, Instant>, rival: K, now: Instant) {
+fn note<K: Eq + Hash>(rivals: &mut HashMap<K, Instant>, rival: K, now: Instant) {
     if rivals.len() < MOST_COUNTED || rivals.contains_key(&rival) {
         rivals.insert(rival, now);
     }

@@ -20,7 +20,7 @@ pub(crate) mod succession;
 pub(crate) mod time;
 pub(crate) mod window;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -68,7 +68,7 @@ pub(crate) struct Link {
     /// Whether the server accepts `EVALSHA` for the lock script.
     has_script: bool,
     /// The digests of the other scripts whose text the server has been sent.
-    sent_scripts: Arc<Mutex<BTreeSet<&'static str>>>,
+    sent_scripts: Arc<Mutex<HashSet<&'static str>>>,
     /// Whether heartbeats ask only for their sections of `INFO`.
     pub(crate) has_info_sections: Arc<AtomicBool>,
     time: Arc<ServerTime>,

@@ -3,7 +3,7 @@
 //! If host names are exchanged, each node asks for a server that another node has, and none could move first. So the nodes of such a
 //! cycle all give up their servers, and then connect again (T9).
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use crate::sys::mutex::lock;
 /// would otherwise vote twice.
 #[derive(Debug, Default)]
 pub(crate) struct RunIds {
-    entries: Mutex<BTreeMap<usize, Entry>>,
+    entries: Mutex<HashMap<usize, Entry>>,
     exchanges: ChangeCount,
 }
 
@@ -119,7 +119,7 @@ impl RunIds {
 
     fn reject_duplicate(
         &self,
-        entries: &mut BTreeMap<usize, Entry>,
+        entries: &mut HashMap<usize, Entry>,
         node: usize,
         run_id: &Arc<str>,
     ) -> Result<(), Unfit> {
@@ -144,15 +144,15 @@ impl RunIds {
     }
 }
 
-/// Returns the node that has the server with this run ID.
-fn owner<'a>(entries: &'a BTreeMap<usize, Entry>, run_id: &str) -> Option<(usize, &'a Entry)> {
+/// Returns the node that has the server with this run ID. `enter` admits only one, so the map's order has no effect.
+fn owner<'a>(entries: &'a HashMap<usize, Entry>, run_id: &str) -> Option<(usize, &'a Entry)> {
     let mut entries = entries.iter().map(|(number, entry)| (*number, entry));
     entries.find(|(_, entry)| *entry.run_id == *run_id && !matches!(entry.server_use, ServerUse::GivenUp(_)))
 }
 
 /// Follows each node to the owner of the server that it wants. If that leads back to `first`, returns these nodes, each with the
 /// incarnation that it wants.
-fn cycle(entries: &BTreeMap<usize, Entry>, first: usize) -> Option<Vec<(usize, IncarnationId)>> {
+fn cycle(entries: &HashMap<usize, Entry>, first: usize) -> Option<Vec<(usize, IncarnationId)>> {
     let mut cycle = Vec::new();
     let mut node = first;
     while cycle.len() < entries.len() {
