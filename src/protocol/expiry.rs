@@ -76,8 +76,8 @@ impl Expiries {
             return first;
         }
         let mut expiries: Vec<Duration> = list.filter_map(|node| self.node_until(node, &advanced)).collect();
-        expiries.sort_unstable_by(|a, b| b.cmp(a));
-        expiries.get(needed - 1).copied().unwrap_or_default()
+        expiries.sort_unstable();
+        expiries.into_iter().nth_back(needed - 1).unwrap_or_default()
     }
 
     /// Returns until when one node keeps the key: the confirmed expiry, minus any forward jump of its clock since then.

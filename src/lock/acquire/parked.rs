@@ -99,8 +99,10 @@ impl ParkedWait {
         }
         let until = |node| self.may_count_until(round, node, messages);
         let mut ends: Vec<Instant> = round.asked().filter_map(until).collect();
-        ends.sort_unstable_by(|a, b| b.cmp(a));
-        let until = self.end.min(*ends.get(quorum(round.nodes().len()) - 1)?);
+        ends.sort_unstable();
+        let until = self
+            .end
+            .min(*ends.iter().nth_back(quorum(round.nodes().len()) - 1)?);
         (round.tally().verdict() != Verdict::Won && until > now).then_some(until)
     }
 

@@ -240,8 +240,8 @@ impl Inspection {
     /// never locked may have a counter.
     pub fn counter(&self) -> Option<u64> {
         let mut counters: Vec<u64> = self.states().filter_map(|state| state.counter?.value).collect();
-        counters.sort_unstable_by(|a, b| b.cmp(a));
-        counters.get(quorum(self.nodes.len()) - 1).copied()
+        counters.sort_unstable();
+        counters.into_iter().nth_back(quorum(self.nodes.len()) - 1)
     }
 
     /// Returns the end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if no node has a

@@ -110,7 +110,7 @@ impl Count {
         let settings = reports.iter().map(|report| report.quorum);
         let smallest_quorum = settings.clone().min()?;
         let largest_quorum = settings.max()?;
-        let reported = ids.collect::<BTreeSet<_>>().len();
+        let reported = ids.cloned().collect::<BTreeSet<_>>().len();
         let (most_reported, agreeing) = reports
             .iter()
             .map(|report| (report, count_agreeing(reports, &report.master)))
@@ -149,7 +149,7 @@ fn count_agreeing(reports: &[PeerReport], master: &Master) -> usize {
     let ids: BTreeSet<_> = reports
         .iter()
         .filter(|report| report.master == *master)
-        .map(|report| &report.id)
+        .map(|report| report.id.clone())
         .collect();
     ids.len()
 }

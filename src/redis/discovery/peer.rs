@@ -4,6 +4,7 @@
 //! the slots are scattered or the server refuses `CLUSTER MYID`. Either way, each answer has the server's current view of
 //! the slots' owners (G1).
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio_util::bytes::BytesMut;
@@ -315,12 +316,14 @@ fn parse_sentinel(replies: &[Value], sentinel: &str) -> Option<Answer> {
         announced_by: Some(sentinel.into()),
         ..Master::at(host.as_str()?, port.as_str()?.parse().ok()?)
     };
+    let mut peers = BTreeMap::new();
+    for other in others {
+        let (id, address) = parse_other_sentinel(other)?;
+        peers.insert(id, address);
+    }
+    peers.insert(id.clone(), None);
     Some(Answer {
-        peers: others
-            .iter()
-            .map(parse_other_sentinel)
-            .chain([Some((id.clone(), None))])
-            .collect::<Option<_>>()?,
+        peers,
         id: Some(id),
         masters: vec![(0..=0, Arc::new(master))],
         quorum: state.field("quorum")?.parse().ok()?,

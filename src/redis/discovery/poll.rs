@@ -383,7 +383,7 @@ impl Poll {
         {
             return Vec::new();
         }
-        let mut announcers: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+        let mut announcers: BTreeMap<String, BTreeSet<Arc<str>>> = BTreeMap::new();
         for PeerReport { master, .. } in &self.reports {
             let named = match &master.id {
                 Some(id) => format!("{master} (ID {id})"),
@@ -392,7 +392,7 @@ impl Poll {
             announcers
                 .entry(named)
                 .or_default()
-                .extend(master.announced_by.as_deref());
+                .extend(master.announced_by.clone());
         }
         announcers
             .into_iter()
@@ -414,7 +414,7 @@ impl Poll {
 
     /// Returns whether the sentinels list others that did not answer, and would be enough without those.
     fn may_count_replaced_sentinels(&self) -> bool {
-        let answered: BTreeSet<_> = self.reports.iter().map(|report| &report.id).collect();
+        let answered: BTreeSet<_> = self.reports.iter().map(|report| report.id.clone()).collect();
         matches!(self.question, Question::Service(_))
             && self.count().is_some_and(|count| {
                 count.reported > answered.len() && count.agreeing >= count.largest_quorum

@@ -100,13 +100,14 @@ impl SlotMap {
 
     /// Returns this map as the answer of the server with this ID.
     pub(super) fn into_answer(self, id: Option<Arc<str>>) -> Answer {
-        let masters = self.masters.into_iter();
+        let mut peers = BTreeMap::new();
+        for (id, announced) in self.masters {
+            peers.insert(id, announced.master.address());
+        }
         Answer {
             id,
             masters: self.ranges,
-            peers: masters
-                .map(|(id, announced)| (id, announced.master.address()))
-                .collect(),
+            peers,
             quorum: 0,
         }
     }

@@ -1,6 +1,6 @@
 //! The local listeners of each pub/sub channel on one node. Several waiters for the same lock share one subscription.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::node::Listener;
@@ -92,20 +92,21 @@ impl Listeners {
         orders: impl Iterator<Item = Order>,
     ) -> (Vec<Arc<str>>, Vec<Subscription>) {
         let mut removed = Vec::new();
-        let mut added = BTreeMap::new();
+        let mut added = BTreeSet::new();
         for change in orders.filter_map(|order| self.apply(order)) {
             match change {
-                Change::Subscribe((key, generation)) => {
-                    added.insert(key, generation);
+                Change::Subscribe((key, _)) => {
+                    added.insert(key);
                 }
                 Change::Unsubscribe(key) => {
-                    if added.remove(&key).is_none() {
+                    if !added.remove(&key) {
                         removed.push(key);
                     }
                 }
             }
         }
-        (removed, Vec::from_iter(added))
+        let subscription = |key: Arc<str>| Some((key.clone(), self.channels.get(&key)?.generation));
+        (removed, added.into_iter().filter_map(subscription).collect())
     }
 
     /// Marks the channel as subscribed, and tells its listeners.
