@@ -20,7 +20,11 @@ async fn join_list<F: Future<Output: Send> + Send>(futures: Vec<F>) -> Vec<F::Ou
         boxed.push(future.map(|output| *slot = Some(output)).boxed());
     }
     join_boxed(boxed).await;
-    outputs.into_iter().flatten().collect()
+    let mut joined = Vec::with_capacity(outputs.len());
+    for output in outputs {
+        joined.extend(output);
+    }
+    joined
 }
 
 #[inline(never)]

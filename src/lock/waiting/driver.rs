@@ -3,7 +3,7 @@
 //! Tasks and subscriptions pass their events to the state machine directly, and the state machine names the task to wake. A background
 //! task, the *driver*, owns the timer. It runs only under contention.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -203,6 +203,13 @@ impl SharedQueue {
         let mut stage = lock(&self.stage);
         let (state, now) = (stage.state(), Instant::now());
         let result = event(state, now);
+        self.carry_out(stage, now);
+        result
+    }
+
+    /// The part of [`update`](Self::update) that is the same for every event, and so is compiled once.
+    fn carry_out(self: &Arc<Self>, mut stage: MutexGuard<'_, Stage>, now: Instant) {
+        let state = stage.state();
         let (wakers, messages) = state.queue.take_output(now);
         let overload = state.queue.take_overload();
         if state.queue.is_listening() != state.subscription.is_some() {
@@ -252,7 +259,6 @@ impl SharedQueue {
                 .run_until_cancelled_owned(self.clone().drive());
             context.runtime.spawn(driver);
         }
-        result
     }
 
     /// Logs that the queue passes over calls, unless the client has done so recently for any lock.

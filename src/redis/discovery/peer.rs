@@ -154,10 +154,10 @@ impl Peer {
 
     /// Sends the commands over the existing connection. Also uses a new connection if that fails or is slow, or if
     /// `parse` rejects the replies.
-    async fn exchange<T>(
+    async fn exchange<T: Send>(
         &self,
         commands: Vec<BytesMut>,
-        parse: impl Fn(Replies) -> Result<T, Fault>,
+        parse: impl Fn(Replies) -> Result<T, Fault> + Sync,
     ) -> Result<T, Fault> {
         let open = || self.server.open();
         self.connection

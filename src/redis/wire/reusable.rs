@@ -6,10 +6,10 @@
 //! Concurrent requests are pipelined, so each takes one round trip.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{FutureExt, select_ok};
+use futures_util::future::{BoxFuture, FutureExt, select_ok};
 use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 
@@ -56,19 +56,34 @@ impl ReusableConnection {
 
     /// Sends the commands over the existing connection. If there is none, or that fails, `parse` rejects the replies, or they take longer
     /// than `hedge_after`, also sends them over a new connection. The commands must be safe to execute twice. The caller applies a timeout.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn ask<T: Send, F>(
         &self,
         commands: Vec<BytesMut>,
         hedge_after: Duration,
-        open: impl Fn() -> F,
-        parse: impl Fn(Replies) -> Result<T, Fault>,
+        open: impl Fn() -> F + Sync,
+        parse: impl Fn(Replies) -> Result<T, Fault> + Sync,
     ) -> Result<T, Fault>
     where
-        F: Future<Output = Result<Connection, Fault>>,
+        F: Future<Output = Result<Connection, Fault>> + Send,
     {
+        let answer = Mutex::new(Err(Fault::silence()));
+        let accept = |replies| parse(replies).map(|parsed| *lock(&answer) = Ok(parsed));
+        self.ask_until_accepted(commands, hedge_after, &|| open().boxed(), &accept)
+            .await?;
+        answer.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does the work of [`ask`](Self::ask). It has no type parameter, so that it is compiled once.
+    async fn ask_until_accepted<'a>(
+        &self,
+        commands: Vec<BytesMut>,
+        hedge_after: Duration,
+        open: &(dyn Fn() -> BoxFuture<'a, Result<Connection, Fault>> + Sync),
+        accept: &(dyn Fn(Replies) -> Result<(), Fault> + Sync),
+    ) -> Result<(), Fault> {
         let exchange = |mut connection: Connection| async {
-            let answer = parse(connection.ask_all(commands.clone()).await?)?;
-            Ok::<_, Fault>((connection, answer))
+            accept(connection.ask_all(commands.clone()).await?)?;
+            Ok::<_, Fault>(connection)
         };
         let reuse = |connection| async {
             let mut request = InFlight {
@@ -77,9 +92,9 @@ impl ReusableConnection {
                 has_succeeded: false,
             };
             let channel = request.connection.channel().map_err(Fault::into_disconnected)?;
-            let (_, answer) = exchange(channel).await?;
+            exchange(channel).await?;
             request.has_succeeded = true;
-            Ok(answer)
+            Ok(())
         };
         let existing = self.kept();
         let anew = async {
@@ -95,22 +110,20 @@ impl ReusableConnection {
             }
             // A new connection needs at least twice as many round trips.
             let dials = hedge_dials(2 * hedge_after, || async { exchange(open().await?).await });
-            let (connection, answer) = Handshakes::default().track(dials).await?;
+            let connection = Handshakes::default().track(dials).await?;
             *lock(&self.kept) = Some(SharedConnection::new(connection));
-            Ok(answer)
+            Ok(())
         };
         let Some(connection) = existing.clone() else {
             return anew.await;
         };
         let mut reused = pin!(reuse(connection));
         match timeout(hedge_after, &mut reused).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => anew.await,
             Err(_) => {
-                let earlier = select_ok([reused.left_future(), pin!(anew).right_future()])
-                    .await?
-                    .0;
-                Ok(earlier)
+                select_ok([reused.left_future(), pin!(anew).right_future()]).await?;
+                Ok(())
             }
         }
     }
