@@ -209,6 +209,8 @@ impl Member {
 }
 
 /// Returns for each node the marks that it lacks, or of which it has an earlier value.
+// Compiled only in the programs that copy marks.
+#[inline]
 fn missing_by_node(found: &[Found]) -> Vec<Vec<StoredMark>> {
     let mut by_key: BTreeMap<&str, Vec<Option<&StoredMark>>> = BTreeMap::new();
     for (node, marks) in found.iter().enumerate() {

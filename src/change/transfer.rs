@@ -147,6 +147,8 @@ async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
 }
 
 /// Returns one completion mark for each Redis key.
+// Compiled only in the programs that change the set.
+#[inline]
 fn current_marks(marks_by_node: &BTreeMap<Arc<str>, Vec<StoredMark>>, members: &List) -> Vec<StoredMark> {
     let mut by_key: BTreeMap<&str, Vec<(&str, &StoredMark)>> = BTreeMap::new();
     for (node, marks) in marks_by_node {

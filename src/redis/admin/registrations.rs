@@ -163,6 +163,8 @@ pub(crate) fn registrations<'a>(
 }
 
 /// Merges the registrations of `partition` into `found`.
+// Compiled only in the programs that read registrations.
+#[inline]
 fn add_partition(
     found: &mut Registrations,
     partition: usize,
