@@ -164,6 +164,9 @@ fn advice(fault: &Fault) -> &'static str {
         Fault::ClusterDown => {
             "bring the cluster's masters back; cluster-require-full-coverage no lets the other shards go on"
         }
+        fault if fault.has_cause(Cause::Credentials) => {
+            "correct the password file or the credentials command, or check the service that it asks"
+        }
         fault if fault.has_cause(Cause::SlowReply) => SLOW_ADVICE,
         Fault::Disconnected { .. } | Fault::ConnectionLost { .. } => {
             "start the server, or correct its address; look for firewalls"

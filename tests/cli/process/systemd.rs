@@ -366,3 +366,16 @@ async fn quiet_lead_says_nothing_in_an_outage() {
     }
     unit.ends_in_silence().await;
 }
+
+#[tokio::test]
+async fn the_status_omits_the_stderr_of_a_credentials_command() {
+    let testbed = crate::one_node().await;
+    let command = "QUORLOCK_CREDENTIALS_COMMAND=echo 'Token: s3cret' >&2; exit 1";
+    let mut unit = Unit::with(&testbed, &[command], "lead -q", SERVICE);
+    let status = unit.until("no credentials").await;
+    assert!(
+        status.contains("the log") && !status.contains("s3cret"),
+        "{status}"
+    );
+    assert!(unit.main.said().await.contains("Token: s3cret"));
+}
