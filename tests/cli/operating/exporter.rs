@@ -356,3 +356,28 @@ async fn programs_read_the_address_as_json() {
     exporter.signal(Signal::INT);
     assert_eq!(exporter.end().await.0, Some(0));
 }
+
+#[tokio::test]
+async fn only_the_log_has_the_stderr_of_a_credentials_command() {
+    let testbed = one_node().await;
+    for code in [0, 1] {
+        let command = format!("--credentials-command=echo 'Token: s3cret' >&2; exit {code}");
+        let arguments = ["exporter", "-q", "--listen=127.0.0.1:0", &command];
+        let mut exporter = Running::start(with(&testbed.urls(), &arguments));
+        let url = exporter.line().await;
+        eventually("the doctor has looked", async || {
+            get(&url, "/").await.1.contains("Findings at")
+        })
+        .await;
+        for path in ["/", "/healthz", "/metrics"] {
+            let (_, page) = get(&url, path).await;
+            assert!(!page.contains("s3cret"), "{page}");
+        }
+        eventually("the page points to the log", async || {
+            let (_, page) = get(&url, "/").await;
+            page.contains("no credentials") && page.contains("the log of this process")
+        })
+        .await;
+        assert!(exporter.said().await.contains("Token: s3cret"));
+    }
+}

@@ -16,6 +16,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::args::Exporter;
+use crate::connect::credentials;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
@@ -27,6 +28,7 @@ use crate::survey::surveyor::Surveyor;
 const SURVEY_CACHE_TTL: Duration = Duration::from_secs(5);
 
 pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End, Failure> {
+    credentials::keep_stderr_out_of_faults(report);
     let mut signals = Signals::listen(&signals::END)?;
     let (listener, address) = http::listen(arguments.listen).await?;
     let surveyor = match signals
