@@ -87,7 +87,7 @@ fn run_subcommand(arguments: Arguments, report: &Report) -> Result<End, Failure>
     if !is_stderr_on_screen {
         log::start(report, &arguments.output, arguments.command.shows_settings())?;
     }
-    let late_files = LateFiles::find(&arguments.command, report);
+    let late_files = LateFiles::find(&arguments.command, report)?;
     connect::guard::warn_if_off(&arguments.command, report);
     // A single-threaded runtime starts faster. Also, when this process stops itself with a signal, no other runtime
     // thread keeps running in the meantime.

@@ -8,9 +8,10 @@ use std::env;
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex, mpsc};
+use std::sync::mpsc::RecvTimeoutError;
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -19,6 +20,9 @@ use crate::sys::reports;
 
 /// How long a pipe that has been read before may take to give new content. A named pipe blocks without a writer.
 const PIPE_WAIT: Duration = Duration::from_millis(100);
+/// How long a named pipe may lack a writer before [`lacks_writer`] says so. Scripts often start the writer in
+/// the background, just before the reader.
+const WRITER_WAIT: Duration = Duration::from_millis(500);
 
 /// The pipes and terminals that this process has begun to read.
 static PIPES: LazyLock<Mutex<HashMap<PathBuf, Arc<Pipe>>>> = LazyLock::new(Mutex::default);
@@ -28,6 +32,61 @@ struct Pipe {
     /// Apart from `reader`, whose mutex is held while a read blocks.
     content: Mutex<Content>,
     reader: Mutex<Reader>,
+    first_read: Mutex<Option<Arc<FirstRead>>>,
+}
+
+impl Pipe {
+    fn at(path: &Path) -> Arc<Pipe> {
+        lock(&PIPES).entry(path.to_owned()).or_default().clone()
+    }
+
+    /// Returns the read that all callers share until the pipe has given content. Starts one if necessary.
+    fn first_read(&self, path: &Path, megabytes: u64) -> io::Result<Arc<FirstRead>> {
+        let mut current = lock(&self.first_read);
+        // An agent may create its pipe anew when it starts. No writer will then open the old pipe.
+        let is_useful = |read: &&Arc<FirstRead>| read.outcome.get().is_some() || read.inode == inode(path);
+        match current.as_ref().filter(is_useful) {
+            Some(read) => Ok(read.clone()),
+            None => Ok(current.insert(FirstRead::start(path, megabytes)?).clone()),
+        }
+    }
+}
+
+/// A thread that opens a pipe, which blocks until there is a writer, and then reads the pipe to its end.
+struct FirstRead {
+    inode: Option<u64>,
+    started: Instant,
+    /// Disconnects once the pipe is open.
+    opening: Mutex<mpsc::Receiver<()>>,
+    outcome: OnceLock<Result<Vec<u8>, String>>,
+}
+
+impl FirstRead {
+    fn start(path: &Path, megabytes: u64) -> io::Result<Arc<FirstRead>> {
+        let (is_opening, opening) = mpsc::channel();
+        let read = Arc::new(FirstRead {
+            inode: inode(path),
+            started: Instant::now(),
+            opening: Mutex::new(opening),
+            outcome: OnceLock::new(),
+        });
+        let (shared, path) = (read.clone(), path.to_owned());
+        thread::Builder::new().spawn(move || {
+            let file = File::open(path);
+            drop(is_opening);
+            let bytes = file.and_then(|file| read_open_file(file, megabytes));
+            shared
+                .outcome
+                .get_or_init(|| bytes.map_err(|error| error.to_string()));
+        })?;
+        Ok(read)
+    }
+
+    fn lacks_writer(&self) -> bool {
+        let opening = lock(&self.opening);
+        let wait = WRITER_WAIT.saturating_sub(self.started.elapsed());
+        opening.recv_timeout(wait) == Err(RecvTimeoutError::Timeout)
+    }
 }
 
 #[derive(Clone, Default)]
@@ -66,6 +125,16 @@ pub(crate) fn is_pipe(path: &Path) -> bool {
     is_special && path != Path::new("/dev/null")
 }
 
+/// Returns whether the file is a named pipe that no writer has opened yet, so that [`read_file`] would wait
+/// for one. The pipe stays open for its writer, and `read_file` then yields what that writer has written.
+pub(crate) fn lacks_writer(path: &Path, megabytes: u64) -> bool {
+    if !is_pipe(path) || is_terminal(path) {
+        return false;
+    }
+    let read = Pipe::at(path).first_read(path, megabytes);
+    read.is_ok_and(|read| read.lacks_writer())
+}
+
 /// Reads a file, and fails if it exceeds `megabytes`. The limit protects against a path such as `/dev/zero`.
 ///
 /// A pipe or a terminal gives its content to only one reader, and further content is meant for someone else.
@@ -74,7 +143,7 @@ pub(crate) fn read_file(path: &Path, megabytes: u64) -> io::Result<Vec<u8>> {
     if !is_pipe(path) {
         return read_up_to(path, megabytes);
     }
-    let pipe = lock(&PIPES).entry(path.to_owned()).or_default().clone();
+    let pipe = Pipe::at(path);
     let mut reader = lock(&pipe.reader);
     let keep = |bytes: Vec<u8>| {
         *lock(&pipe.content) = Content {
@@ -85,7 +154,11 @@ pub(crate) fn read_file(path: &Path, megabytes: u64) -> io::Result<Vec<u8>> {
     };
     let kept = lock(&pipe.content).clone();
     if kept.bytes.is_empty() {
-        return read_up_to(path, megabytes).map(keep);
+        let outcome = pipe.first_read(path, megabytes)?.outcome.wait().clone();
+        if !outcome.as_ref().is_ok_and(|bytes| !bytes.is_empty()) {
+            *lock(&pipe.first_read) = None;
+        }
+        return outcome.map(keep).map_err(io::Error::other);
     }
     if kept.is_rejected && !is_terminal(path) {
         let read = match reader.unfinished_read.take() {
@@ -125,6 +198,14 @@ fn is_terminal(path: &Path) -> bool {
     path.metadata().is_ok_and(is_device)
 }
 
+fn inode(path: &Path) -> Option<u64> {
+    #[cfg(unix)]
+    let number = |file: Metadata| std::os::unix::fs::MetadataExt::ino(&file);
+    #[cfg(not(unix))]
+    let number = |_: Metadata| 0;
+    path.metadata().ok().map(number)
+}
+
 /// Adds the working directory to the error for a relative path that leads to no file. A message does not
 /// quote such a path, and services seldom start where their users expect.
 pub(crate) fn with_directory(error: io::Error, path: &Path) -> io::Error {
@@ -138,9 +219,13 @@ pub(crate) fn with_directory(error: io::Error, path: &Path) -> io::Error {
 }
 
 fn read_up_to(path: &Path, megabytes: u64) -> io::Result<Vec<u8>> {
+    let file = File::open(path).map_err(|error| with_directory(error, path))?;
+    read_open_file(file, megabytes)
+}
+
+fn read_open_file(file: File, megabytes: u64) -> io::Result<Vec<u8>> {
     let max_bytes = megabytes * 1_000_000;
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| with_directory(error, path))?;
     file.take(max_bytes + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > max_bytes {
         return Err(io::Error::other(format!(

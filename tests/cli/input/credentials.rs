@@ -1,6 +1,7 @@
 //! Password files, the credentials command and TLS files: how they are saved, and how they fail.
 
 use std::fs;
+use std::io::Write;
 use std::path::Path;
 
 use futures_util::future::join_all;
@@ -207,6 +208,64 @@ async fn a_named_pipe_is_read_again_only_after_a_rejection() {
     .await;
     running.close_input();
     assert_eq!(running.end().await.0, Some(0));
+}
+
+#[tokio::test]
+async fn a_named_pipe_without_a_writer_is_a_missing_file() {
+    let testbed = secured(1, "right").await;
+    let urls = [testbed.urls()[0].replace(":right@", "")];
+    let shell = |script: &str| {
+        let mut shell = with_tool_on_path("sh", &urls);
+        shell.args(["-c", script]).current_dir(testbed.folder());
+        shell
+    };
+    let run = "mkfifo pipe; exec quorlock run -qn --connect-timeout=1s --password-file pipe job -- true";
+    let output = finish(shell(run)).await;
+    let stderr = text(&output.stderr);
+    assert!(
+        output.status.code() == Some(2) && stderr.contains("without a writer"),
+        "{stderr}"
+    );
+
+    // The second agent creates its pipe anew.
+    for agent in ["echo right >pipe", "mkfifo new; mv new pipe; echo right >pipe"] {
+        let mut lead = Running::start(shell(
+            "exec quorlock lead --password-file pipe job -- echo leading",
+        ));
+        assert!(lead.said().await.contains("without a writer"));
+        let _agent = Running::start(shell(agent));
+        assert_eq!(lead.line().await, "leading");
+        lead.end().await;
+    }
+}
+
+#[tokio::test]
+async fn a_named_pipe_with_a_writer_may_take_longer_than_the_connect_timeout() {
+    let testbed = secured(1, "right").await;
+    // Opening the pipe for both reading and writing does not block, so the writer is there before the tool.
+    let script = "mkfifo pipe; exec 3<>pipe 4<&0; (read -r line <&4; echo $line >&3) & exec 3>&-
+        exec quorlock run -q --connect-timeout=3s --wait=1m --password-file pipe job -- echo ran";
+    let mut shell = with_tool_on_path("sh", &[testbed.urls()[0].replace(":right@", "")]);
+    shell.args(["-c", script]).current_dir(testbed.folder());
+    let mut running = Running::start(shell);
+    assert!(running.said().await.contains("still reading"));
+    running.send_line("right").await;
+    assert_eq!(running.line().await, "ran");
+}
+
+#[tokio::test]
+async fn a_writer_that_comes_late_may_take_longer_than_the_connect_timeout() {
+    let testbed = secured(1, "right").await;
+    let script = "mkfifo pipe; exec quorlock run --connect-timeout=8s --password-file pipe job -- echo ran";
+    let mut shell = with_tool_on_path("sh", &[testbed.urls()[0].replace(":right@", "")]);
+    shell.args(["-c", script]).current_dir(testbed.folder());
+    let mut running = Running::start(shell);
+    assert!(running.said().await.contains("without a writer"));
+    let mut writer = fs::File::create(testbed.folder().join("pipe")).unwrap();
+    assert!(running.said().await.contains("still reading"));
+    writer.write_all(b"right").unwrap();
+    drop(writer);
+    assert_eq!(running.line().await, "ran");
 }
 
 fn is_running(pid: u128) -> bool {

@@ -1,8 +1,9 @@
 //! Reports password files that are missing or empty at the start, and reads pipes and terminals.
 //!
 //! An agent may be about to write such a file, so the subcommand waits for it as for a node that is down. The file is a usage error
-//! only if that wait fails.
+//! only if that wait fails. A named pipe without a writer counts as such a file.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -13,7 +14,7 @@ use quorlock::cli;
 use tokio::time::{Instant, sleep};
 
 use crate::args::variables::{PASSWORD_FILE, SENTINEL_PASSWORD_FILE};
-use crate::args::{Command, Nodes, origins};
+use crate::args::{Acquire, Command, Hold, Nodes, Run, origins};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
@@ -22,6 +23,8 @@ use crate::process::systemd::Obstacles;
 
 /// How often an unusable file is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a named pipe is checked for a writer.
+const WRITER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The password files that could not be used at the start.
 #[derive(Clone)]
@@ -35,7 +38,7 @@ pub(crate) struct LateFiles {
 
 impl LateFiles {
     /// Finds the files, and warns of each. Blocks until pipes and terminals have been read.
-    pub(crate) fn find(command: &Command, report: &Report) -> LateFiles {
+    pub(crate) fn find(command: &Command, report: &Report) -> Result<LateFiles, Failure> {
         let nodes = match command {
             Command::Bench(bench) if bench.testbed.is_none() => Some(&bench.nodes),
             other => other.guarded_nodes(),
@@ -43,10 +46,19 @@ impl LateFiles {
         let connect_timeout = nodes.map_or(Duration::ZERO, |nodes| nodes.connect_timeout);
         let mut files = Vec::new();
         for (option, file) in nodes.into_iter().flat_map(needed_files) {
+            let started = Instant::now();
             read_ahead(&option, file, connect_timeout, report);
             if let Some(text) = &problem(&option, file) {
                 let weight = EventLevel::Warning;
                 report.event(&Event::Log { weight, text });
+                // A writer may take long once it has come, so the wait for it must precede the subcommand's timeout.
+                if gives_up_at(connect_timeout, command) && is_named_pipe(file) {
+                    while problem(&option, file).is_some() && started.elapsed() < connect_timeout {
+                        thread::sleep(WRITER_CHECK_INTERVAL);
+                    }
+                    check(&option, file)?;
+                    read_ahead(&option, file, connect_timeout, report);
+                }
                 files.push((option, file.to_owned()));
             }
         }
@@ -55,11 +67,11 @@ impl LateFiles {
             Command::Top(_) => Some(End::Code(exit::OK)),
             _ => Some(End::Code(exit::NO_QUORUM)),
         };
-        LateFiles {
+        Ok(LateFiles {
             files,
             connect_timeout,
             end_in_outage,
-        }
+        })
     }
 
     /// Names the files that are overdue, if `--quiet` has hidden the first warning. A mistyped path must not cause a silent wait.
@@ -113,12 +125,38 @@ impl LateFiles {
         };
         if is_outage {
             for (option, file) in &self.files {
-                cli::check_password_file(file)
-                    .map_err(|reason| Failure::usage(format!("{option} cannot be used: {reason}")))?;
+                check(option, file)?;
             }
         }
         result
     }
+}
+
+/// Returns whether the subcommand waits no longer than the `connect_timeout` for nodes that are down.
+fn gives_up_at(connect_timeout: Duration, command: &Command) -> bool {
+    match command {
+        Command::Run(Run { lock, .. })
+        | Command::Hold(Hold { lock, .. })
+        | Command::Acquire(Acquire { lock, .. }) => {
+            lock.no_wait || !lock.is_wait_given || lock.wait.limit() <= connect_timeout
+        }
+        Command::Lead(_)
+        | Command::Leader(_)
+        | Command::Wait(_)
+        | Command::Release(_)
+        | Command::Exporter(_)
+        | Command::Top(_) => false,
+        _ => true,
+    }
+}
+
+fn is_named_pipe(file: &Path) -> bool {
+    file.metadata().is_ok_and(|file| file.file_type().is_fifo())
+}
+
+fn check(option: &str, file: &Path) -> Result<(), Failure> {
+    cli::check_password_file(file)
+        .map_err(|reason| Failure::usage(format!("{option} cannot be used: {reason}")))
 }
 
 /// Reads a pipe or a terminal before any timeout begins, because a person or a password manager may take
