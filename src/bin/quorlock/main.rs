@@ -34,8 +34,8 @@ use connect::hints;
 use connect::password_files::LateFiles;
 use exit::Failure;
 use exit::end::End;
-use output::log;
 use output::report::Report;
+use output::{log, out};
 use process::{ctrl_c, reaper, signals, suspension};
 use settings::command_line::CommandLine;
 use settings::{definition, usage};
@@ -63,6 +63,7 @@ fn main() -> ExitCode {
         suspension::block();
     }
     let report = Report::start(&command_line.arguments.output);
+    let is_for_eval = matches!(&command_line.arguments.command, Command::Acquire(acquire) if acquire.export);
     let end = match command_line
         .with_settings(&report)
         .and_then(|arguments| run_subcommand(arguments, &report))
@@ -75,6 +76,9 @@ fn main() -> ExitCode {
         }
     };
     report.flush();
+    if is_for_eval {
+        out::fail_eval(end.code());
+    }
     end.exit()
 }
 

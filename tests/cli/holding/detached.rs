@@ -9,7 +9,9 @@ use quorlock::{DetachedLease, Redlock};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, eventually, finish, free, json, program, text, with};
+use crate::support::{
+    PATIENCE, eventually, finish, free, holder, json, program, text, with, with_tool_on_path,
+};
 use crate::{one_node, testbed};
 
 #[tokio::test]
@@ -370,5 +372,41 @@ async fn a_handle_may_be_followed_by_a_line_end() {
             finish(with(&urls, &["release", &line])).await.status.code(),
             Some(79)
         );
+    }
+}
+
+#[tokio::test]
+async fn eval_fails_as_the_acquire_does() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    let _holder = holder(&urls, "held").await;
+    let closed_port = format!("--node {} free", crate::support::ports::nowhere());
+    for (arguments, code, stdout) in [
+        ("free", 0, "went on with free\n"),
+        ("held", 75, ""),
+        ("-E 9 held", 9, ""),
+        ("-E 0 held", 0, "went on with \n"),
+        (&closed_port, 69, ""),
+        ("--ttl never free", 2, ""),
+        ("--config /dev/null/missing free", 2, ""),
+    ] {
+        let script = format!(
+            r#"set -e; eval "$(quorlock acquire -n --export {arguments})"; echo "went on with $QUORLOCK_RESOURCE""#
+        );
+        let mut shell = with_tool_on_path("sh", &urls);
+        shell.args(["-c", &script]);
+        let output = finish(shell).await;
+        assert_eq!(
+            (output.status.code(), &*text(&output.stdout)),
+            (Some(code), stdout),
+            "{arguments}"
+        );
+    }
+    // A script would take any output for a handle.
+    for arguments in [
+        &["acquire", "-n", "held"][..],
+        &["acquire", "-n", "--export", "-E0", "held"],
+    ] {
+        assert_eq!(text(&finish(with(&urls, arguments)).await.stdout), "");
     }
 }

@@ -165,7 +165,8 @@ pub(crate) struct Acquire {
     /// Keep the lock for at least this time, at most the TTL, however early it is released
     #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = duration)]
     pub(crate) min_hold: Duration,
-    /// Print a line for the shell to evaluate: QUORLOCK_HANDLE, QUORLOCK_RESOURCE, QUORLOCK_FENCING_TOKEN
+    /// Print a line for the shell to evaluate: QUORLOCK_HANDLE, QUORLOCK_RESOURCE, QUORLOCK_FENCING_TOKEN. After a failure,
+    /// the line makes `eval` fail with the same exit code
     #[arg(long, conflicts_with = "json")]
     pub(crate) export: bool,
 }

@@ -45,6 +45,14 @@ impl End {
         }
     }
 
+    /// Returns the exit code as a shell reports it.
+    pub(crate) fn code(self) -> u8 {
+        match self {
+            End::Code(code) | End::Caught(code) => code,
+            End::Interrupt { signal, .. } => exit::by_signal(signal.as_raw()),
+        }
+    }
+
     /// Kills this process for [`End::Interrupt`]. Otherwise returns the exit code for `main` to return.
     pub(crate) fn exit(self) -> ExitCode {
         let code = match self {

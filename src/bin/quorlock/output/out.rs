@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::format::json_line;
 use super::report::{Report, escape_lines};
 use super::stream::Blocking;
-use crate::exit::Failure;
+use crate::exit::{self, Failure};
 
 /// Prints a result: `document` with `--json`, and otherwise `text` with control characters escaped.
 pub(crate) fn print(
@@ -43,6 +43,16 @@ pub(crate) fn print_for_scripts(
         text()
     };
     write(text.as_bytes())
+}
+
+/// Prints a line that makes the shell's `eval` fail with `code`, unless that code means success. In
+/// `eval "$(quorlock acquire --export ...)"`, the shell drops the tool's own exit code.
+pub(crate) fn fail_eval(code: u8) {
+    if code != exit::OK {
+        // The subshell leaves the decision to the script, and does not end an interactive shell. If the line
+        // cannot be written, the first failure still matters more.
+        let _ = write(format!("(exit {code})\n").as_bytes());
+    }
 }
 
 /// Writes raw bytes to stdout and flushes. Returns `false` if the reader has closed stdout.

@@ -13,6 +13,7 @@ use super::separator;
 use crate::args::Output;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
+use crate::output::out;
 use crate::output::report::Report;
 
 /// Takes the place of a rejected word while clap renders its message.
@@ -33,11 +34,16 @@ pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     let subject = unexpected_argument(&error, argv, cli).unwrap_or_default();
-    // Search the raw arguments, because clap may have failed before it parsed `--json`.
-    let is_json = argv
-        .iter()
-        .take_while(|word| *word != "--")
-        .any(|word| word == "--json");
+    // Search the raw arguments, because clap may have failed before it parsed the flag.
+    let has_word = |wanted| {
+        argv.iter()
+            .take_while(|word| *word != "--")
+            .any(|word| word == wanted)
+    };
+    let is_json = has_word("--json");
+    if has_word("acquire") && has_word("--export") {
+        out::fail_eval(exit::USAGE);
+    }
     if !is_json {
         if is_help(&error) {
             error.exit();
