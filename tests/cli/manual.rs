@@ -173,3 +173,13 @@ async fn man_pages_list_all_options() {
         }
     }
 }
+
+#[tokio::test]
+async fn without_a_command_the_help_is_printed_whatever_the_variables() {
+    // Tests run with QUORLOCK_CONFIG.
+    let configured = finish(with(&[], &[])).await;
+    let mut plain = with(&[], &[]);
+    plain.env_remove("QUORLOCK_CONFIG");
+    assert_eq!(configured, finish(plain).await);
+    assert!(text(&configured.stderr).contains("Commands:"), "{configured:?}");
+}

@@ -6,6 +6,7 @@
 
 use std::ffi::OsString;
 
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
@@ -35,7 +36,12 @@ impl CommandLine {
             }),
             // The help must name the environment variables, so render it again from the definition that has them.
             Err(error) if usage::is_help(&error) => {
-                let cli = help::lay_out(definition::with_variables(), &argv);
+                let cli = match error.kind() {
+                    // clap would take `QUORLOCK_CONFIG` for an argument, and report the missing subcommand.
+                    ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => definition::without_variables(),
+                    _ => definition::with_variables(),
+                };
+                let cli = help::lay_out(cli, &argv);
                 Err(cli.try_get_matches_from(&argv).err().unwrap_or(error))
             }
             Err(error) => Err(error),
