@@ -2,6 +2,7 @@
 # What both stop hooks need. They set `port`, that of the local server.
 #
 #   REDISCLI_AUTH   the servers' password
+#   SENTINEL_USER   the sentinels' user, if it differs from the servers'
 #   SENTINEL_AUTH   the sentinels' password, if it differs; empty for none
 #   REDIS_CLI       the client with its options, such as `redis-cli --tls --cacert /tls/ca.crt`
 #   QUORLOCK_NODES  if set, the hook runs `quorlock status` after the failover, so the container needs the tool

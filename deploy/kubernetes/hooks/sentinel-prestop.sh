@@ -14,7 +14,7 @@ port=${2:-6379} sentinel_port=${3:-26379} sentinel_host=${4:-127.0.0.1}
 sentinel() (
     export REDISCLI_AUTH="${SENTINEL_AUTH-${REDISCLI_AUTH:-}}"
     [ -n "$REDISCLI_AUTH" ] || unset REDISCLI_AUTH
-    ask "$sentinel_host" "$sentinel_port" SENTINEL "$@"
+    ask "$sentinel_host" "$sentinel_port" ${SENTINEL_USER:+--user "$SENTINEL_USER"} SENTINEL "$@"
 )
 
 # Sets `named` to the master's host and port. Fails if the sentinel replies anything else.

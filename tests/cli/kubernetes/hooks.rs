@@ -116,3 +116,21 @@ async fn a_group_is_handed_over_without_a_guard_needs_redis_cli() {
         "{alone:?}"
     );
 }
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn the_sentinels_may_have_a_user_of_their_own_needs_redis_cli() {
+    let group = group(2).await;
+    let sentinel = &group.sentinels()[0];
+    tell(
+        sentinel,
+        &["ACL", "SETUSER", "watcher", "on", ">other", "&*", "+@all"],
+    )
+    .await;
+    tell(sentinel, &["ACL", "SETUSER", "default", "off"]).await;
+    let mut hook = hook(&group, 0);
+    hook.env("SENTINEL_USER", "watcher").env("SENTINEL_AUTH", "other");
+    hook.env_remove("QUORLOCK_NODES");
+    succeed(hook).await;
+    assert_eq!(info(&group.nodes()[1], "role").await, "master");
+}
