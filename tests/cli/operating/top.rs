@@ -160,7 +160,7 @@ async fn long_name_keeps_holder_and_prompt_visible() {
     screen.screen_mut().set_size(SIX, TWENTY);
     terminal.draws(&mut screen, "EXPIR NODES").await;
     terminal.press("b");
-    terminal.draws(&mut screen, "enlarge the window f").await;
+    terminal.draws(&mut screen, "enlarge the window").await;
     terminal.resize(ROWS.get(), COLUMNS.get());
     screen.screen_mut().set_size(ROWS, COLUMNS);
     terminal.draws(&mut screen, "EXPIRES").await;
@@ -329,4 +329,23 @@ async fn empty_list_of_locks_names_its_prefix_on_a_terminal() {
     });
     terminal.shows("no locks under the key prefix 'shop:'").await;
     assert!(terminal.end().await.0.success());
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn long_states_are_readable_in_80_columns() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = testbed.urls();
+    common::tell(&testbed.nodes()[0], &["FLUSHALL"]).await;
+    let settings = ["CONFIG", "SET", "min-replicas-to-write", "1"];
+    let mut terminal = on_a_terminal(&urls);
+    let mut screen = vt100::Parser::new(ROWS, COLUMNS, 0);
+    terminal.draws(&mut screen, "restart guard: ").await;
+    common::tell(&testbed.nodes()[1], &settings).await;
+    // The fault's last words.
+    terminal.draws(&mut screen, "promoted").await;
+    let shown = screen.screen().contents();
+    let shown = Vec::from_iter(shown.split_whitespace()).join(" ");
+    let fault = quorlock::node::Fault::NoReplicas.to_string();
+    assert!(shown.contains(&fault), "{shown}");
 }

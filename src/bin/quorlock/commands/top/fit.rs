@@ -23,18 +23,56 @@ pub(super) fn shorten(text: &str, columns: usize) -> String {
     start.chars().chain(iter::once('…')).chain(end).collect()
 }
 
-/// Splits text into lines of at most `columns` columns, without regard to word boundaries.
-pub(super) fn wrap(mut text: &str, columns: usize) -> Vec<Line<'_>> {
+/// Splits text at blanks into lines of at most `columns` columns. Only a word that exceeds a line is broken.
+pub(super) fn wrap(text: &str, columns: usize) -> Vec<Line<'static>> {
+    split(text, columns, |line, rest| {
+        if rest.starts_with(' ') {
+            return (line.len(), 1);
+        }
+        let end_of_word = rest.split(' ').next().unwrap_or_default();
+        match line.rsplit_once(' ') {
+            Some((before, start_of_word)) if width(start_of_word) + width(end_of_word) <= columns => {
+                (before.len(), 1)
+            }
+            _ => (line.len(), 0),
+        }
+    })
+}
+
+/// As [`wrap`], but fills each line, for text that must fit into few rows.
+pub(super) fn pack(text: &str, columns: usize) -> Vec<Line<'static>> {
+    split(text, columns, |line, _| (line.len(), 0))
+}
+
+/// `break_at` gets the text that fits into a line, and the rest. It returns the length of the line, and of the
+/// gap behind it, in bytes.
+fn split(
+    mut text: &str,
+    columns: usize,
+    break_at: impl Fn(&str, &str) -> (usize, usize),
+) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     loop {
-        let (line, rest) = text.split_at(fitting_prefix_len(text, columns));
-        if rest.is_empty() || line.is_empty() {
-            lines.push(Line::raw(text));
+        let (fitting, rest) = text.split_at(fitting_prefix_len(text, columns));
+        if rest.is_empty() || fitting.is_empty() {
+            lines.push(Line::raw(text.to_owned()));
             return lines;
         }
-        lines.push(Line::raw(line));
-        text = rest;
+        let (length, gap) = break_at(fitting, rest);
+        lines.push(Line::raw(text[..length].to_owned()));
+        text = &text[length + gap..];
     }
+}
+
+/// Keeps at most `rows` lines. If there are more, the last row says where to find them.
+pub(super) fn limit(mut lines: Vec<Line<'static>>, rows: usize) -> Vec<Line<'static>> {
+    if lines.len() > rows {
+        lines.truncate(rows);
+        if let Some(last) = lines.last_mut() {
+            *last = Line::raw("… `quorlock doctor` shows the rest");
+        }
+    }
+    lines
 }
 
 /// Returns the length in bytes of the longest prefix of `text` that fits into `columns`.
@@ -65,7 +103,11 @@ mod tests {
     fn wrap_splits_long_text() {
         let lines =
             |text, columns| -> Vec<String> { wrap(text, columns).iter().map(Line::to_string).collect() };
-        assert_eq!(lines("break it?", 4), ["brea", "k it", "?"]);
+        assert_eq!(lines("break it?", 4), ["brea", "k", "it?"]);
+        assert_eq!(lines("a nightly", 5), ["a nig", "htly"]);
+        assert_eq!(lines("break it?", 5), ["break", "it?"]);
+        assert_eq!(lines("break it?", 8), ["break", "it?"]);
+        assert_eq!(pack("break it?", 4), ["brea", "k it", "?"].map(Line::raw));
         assert_eq!(lines("break it?", 9), ["break it?"]);
         assert_eq!(lines("錠錠錠", 5), ["錠錠", "錠"]);
         assert_eq!(lines("", 5), [""]);

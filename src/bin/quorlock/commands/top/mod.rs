@@ -5,11 +5,13 @@
 //!
 //! * `state.rs`: the state of the user interface, and key handling.
 //! * `view.rs`: draws the screen.
+//! * `node_text.rs`: the nodes' states, in full and in short.
 //! * `fit.rs`: shortens and wraps text.
 //! * `keyboard.rs`: reads terminal events.
 
 mod fit;
 mod keyboard;
+mod node_text;
 mod state;
 mod view;
 

@@ -1,5 +1,6 @@
-//! Draws the screen of `quorlock top`. From top to bottom: the quorum status, a table of nodes, a summary of the locks,
-//! a table of locks, the selected lock's waiters, and a footer with key bindings or a prompt.
+//! Draws the screen of `quorlock top`. From top to bottom: the quorum status, a table of nodes, their longer
+//! states, a summary of the locks, a table of locks, the selected lock's waiters, and a footer with key bindings
+//! or a prompt.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -12,14 +13,14 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::{Cell, Paragraph, Row, Table, TableState};
 
-use super::fit;
 use super::state::{LATENCY_HISTORY_LEN, Mode, State, break_prompt};
+use super::{fit, node_text};
 use crate::output::expiry::{relevant_keys, time_until_expiry};
 use crate::output::format::{counted, tenths};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
 use crate::survey::listing::MAX_SHOWN_LOCKS;
-use crate::survey::node_states::{self, Verdict};
+use crate::survey::node_states::Verdict;
 use crate::survey::surveyor::Survey;
 
 const GOOD: Style = Style::new().fg(Color::Green);
@@ -28,7 +29,7 @@ const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
 /// The number of latency bars for each node on a wide screen.
 const MAX_BARS: u16 = LATENCY_HISTORY_LEN as u16;
-/// The number of latency bars that a narrow screen keeps, even if the node's state is then cut off.
+/// The number of latency bars that a narrow screen keeps, even if a node's state is then summarised.
 const MIN_BARS: u16 = 8;
 /// The maximum number of lines that explain why some nodes' locks could not be read.
 const MAX_UNREAD_NODE_LINES: usize = 3;
@@ -47,8 +48,12 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let area = frame.area();
     let columns = usize::from(area.width);
     let footer_text = footer_text(state);
-    let footer_lines = fit::wrap(&footer_text, columns);
+    let mut footer_lines = fit::wrap(&footer_text, columns);
     let max_rows = max_footer_rows(area.as_size());
+    if footer_lines.len() > max_rows {
+        // `footer_capacity` counts on full rows, so that a prompt shows the lock's whole name.
+        footer_lines = fit::pack(&footer_text, columns);
+    }
     let footer_rows = u16::try_from(footer_lines.len().min(max_rows)).unwrap_or(u16::MAX);
     // Allocate the footer's rows first, because its confirmation prompt must be visible even on a very small screen.
     let [body, footer] =
@@ -63,22 +68,31 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let headline = format!("quorlock: {} ({count}, {needed})", verdict.words());
     let head_lines = fit::wrap(&headline, columns);
     let unread = escape_control_characters(&survey.describe_unread_nodes());
-    let mut lock_lines = fit::wrap(&unread, columns);
-    lock_lines.truncate(MAX_UNREAD_NODE_LINES);
+    let mut lock_lines = fit::limit(fit::wrap(&unread, columns), MAX_UNREAD_NODE_LINES);
     let locks = state.locks();
     let lock_summary = lock_summary(survey, state, locks.len());
     lock_lines.extend(fit::wrap(&lock_summary, columns));
 
-    let [head, node_area, lock_head, lock_area] = Layout::vertical([
+    let widths = node_column_widths(survey, area.width);
+    let explanations = node_text::explanations(&survey.nodes, widths[3].into());
+    let explanations = explanations.iter().flat_map(|text| fit::wrap(text, columns));
+    // The locks keep at least half of the free rows.
+    let taken = head_lines.len() + survey.nodes.len() + 1 + lock_lines.len();
+    let free_rows = usize::from(body.height).saturating_sub(taken);
+    let explanations = fit::limit(explanations.collect(), free_rows / 2);
+
+    let [head, node_area, explanation_area, lock_head, lock_area] = Layout::vertical([
         height_of(&head_lines),
         Constraint::Length(nodes.saturating_add(1)),
+        height_of(&explanations),
         height_of(&lock_lines),
         Constraint::Min(2),
     ])
     .areas(body);
     let head_style = style(verdict.is_quorum());
     frame.render_widget(Paragraph::new(head_lines).style(head_style), head);
-    draw_nodes(frame, node_area, survey, state);
+    draw_nodes(frame, node_area, survey, state, widths);
+    frame.render_widget(Paragraph::new(explanations), explanation_area);
     let selected = state.selected().and_then(|row| locks.get(row));
     let lock_area = selected.map_or(lock_area, |lock| draw_waiters(frame, lock_area, lock));
     let rows = usize::from(lock_area.height.saturating_sub(1));
@@ -95,17 +109,23 @@ fn height_of(lines: &[Line<'_>]) -> Constraint {
     Constraint::Length(u16::try_from(lines.len()).unwrap_or(u16::MAX))
 }
 
-fn draw_nodes(frame: &mut Frame<'_>, area: Rect, survey: &Survey, state: &State) {
-    let slowest = state.write_latencies.values().flatten().flatten().max();
-    let slowest = slowest.copied().unwrap_or_default();
+/// Returns the widths of the columns NODE and WRITE, of the latency chart, and of STATE.
+fn node_column_widths(survey: &Survey, width: u16) -> [u16; 4] {
     let names: Vec<&str> = survey.nodes.iter().map(|node| node.node.as_str()).collect();
-    let states: Vec<String> = survey.nodes.iter().map(node_state_text).collect();
-    let name_width = column_width(&names).min(area.width / 2);
+    let states: Vec<String> = survey.nodes.iter().map(node_text::state).collect();
+    let name_width = column_width(&names).min(width / 2);
     // Subtract the name column, the WRITE column (9), and one space between each pair of columns (3).
-    let available = area.width.saturating_sub(name_width + 9 + 3);
+    let available = width.saturating_sub(name_width + 9 + 3);
     let state_width = column_width(&states).min(available.saturating_sub(MIN_BARS));
     let bar_width = (available - state_width).min(MAX_BARS);
-    let rows = survey.nodes.iter().zip(&states).map(|(node, state_text)| {
+    [name_width, 9, bar_width, available - bar_width]
+}
+
+fn draw_nodes(frame: &mut Frame<'_>, area: Rect, survey: &Survey, state: &State, widths: [u16; 4]) {
+    let slowest = state.write_latencies.values().flatten().flatten().max();
+    let slowest = slowest.copied().unwrap_or_default();
+    let [name_width, _, bar_width, state_width] = widths;
+    let rows = survey.nodes.iter().map(|node| {
         let write_latencies = state.write_latencies.get(&node.node);
         Row::new([
             Cell::new(fit::shorten(
@@ -116,10 +136,10 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, survey: &Survey, state: &State)
             Cell::new(write_latencies.map_or_else(String::new, |write_latencies| {
                 bars(write_latencies, slowest, bar_width.into())
             })),
-            Cell::new(state_text.clone()).style(style(node.is_good())),
+            Cell::new(node_text::cell(node, state_width.into())).style(style(node.is_good())),
         ])
     });
-    let widths = [name_width, 9, bar_width, available - bar_width].map(Constraint::Length);
+    let widths = widths.map(Constraint::Length);
     let heading = Row::new(["NODE", "WRITE", "", "STATE"]).style(HEADING);
 
     frame.render_widget(Table::new(rows, widths).header(heading), area);
@@ -225,16 +245,6 @@ fn style(is_good: bool) -> Style {
 fn column_width(texts: &[impl AsRef<str>]) -> u16 {
     let widest = texts.iter().map(|text| fit::width(text.as_ref())).max();
     u16::try_from(widest.unwrap_or_default().max(5)).unwrap_or(u16::MAX)
-}
-
-fn node_state_text(node: &node_states::Line) -> String {
-    let mut text = node.words();
-    if node.is_good() {
-        for warning in &node.warnings {
-            let _ = write!(text, "; {warning}");
-        }
-    }
-    text
 }
 
 /// Returns a chart of the last `max_bars` write latencies, scaled so that `slowest` has the highest bar. A failed write
