@@ -206,11 +206,12 @@ impl RedlockBuilder {
                 },
                 without_expiry,
             };
+            let findings = judge(&facts);
             Ok(CheckUp {
                 nodes: facts.nodes.iter().map(checked_node).collect(),
-                findings: judge(&facts),
+                deployment: deployment(&facts, &findings),
+                findings,
                 partitions: facts.partitions,
-                deployment: deployment(&facts),
             })
         })
     }

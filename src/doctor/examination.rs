@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::foreign_keys;
-use super::judge::{ClockOffset, DiscoveryFacts, MissingRight, Purpose, SELECT, ServerFacts};
+use super::judge::{ClockOffset, DiscoveryFacts, MissingRight, Purpose, RoaringBitmaps, SELECT, ServerFacts};
 use super::permissions::try_rights;
 use super::wake_up::try_wake_up;
 use crate::node::Fault;
@@ -177,7 +177,9 @@ async fn examine_one(
         .and_then(|reply| reply.as_str()?.lines().next()?.parse().ok());
     let delays = replies.next().and_then(|reply| delays(&reply));
     let sentinels = replies.next().and_then(|reply| subscribers(&reply));
-    let counter_lead = counter_lead(replies.next(), replies.next()).unwrap_or_default();
+    let table = replies.next();
+    let is_table_no_string = matches!(&table, Some(Value::Error(error)) if error.starts_with("WRONGTYPE"));
+    let counter_lead = counter_lead(table, replies.next()).unwrap_or_default();
     if info.as_ref().and_then(Info::mode) == Some("sentinel") {
         let services = services(&mut connection).await;
         let facts = ServerFacts {
@@ -188,11 +190,30 @@ async fn examine_one(
         return Ok((facts, None));
     }
     let is_sharded = route.is_slot && info.as_ref().is_some_and(has_sharded_channels);
+    let mut fsync = identify::fsync_settings(&mut connection).await;
+    let mut is_roaring_default = false;
+    // A server that hides one setting hides them all, and each further refusal would cost a round trip.
+    if !fsync.is_empty() {
+        let threads = setting(&mut connection, "io-threads").await;
+        fsync.extend(threads.map(|threads| ("io-threads".to_owned(), threads)));
+        is_roaring_default = setting(&mut connection, "bitmap-default-roaring")
+            .await
+            .as_deref()
+            == Some("yes");
+    }
+    let roaring_bitmaps = if is_table_no_string && is_bitmap(&mut connection, &table_key(prefix)).await {
+        Some(RoaringBitmaps::TableConverted {
+            key: table_key(prefix),
+        })
+    } else {
+        is_roaring_default.then_some(RoaringBitmaps::Enabled)
+    };
     let mut facts = ServerFacts {
+        roaring_bitmaps,
         foreign_keys: foreign_keys::estimate(&mut connection, info.as_ref(), database, common_prefix).await,
         host: Some(host(&route.config, route.peer.map(|peer| peer.ip()))),
         info,
-        fsync: identify::fsync_settings(&mut connection).await,
+        fsync,
         incarnation: record.map(|record| record.id),
         round_trip,
         clock,
@@ -244,6 +265,13 @@ async fn answers_only_pings(route: &Route) -> bool {
 async fn setting(connection: &mut Connection, name: &str) -> Option<String> {
     let answer = connection.ask(resp::command(&["CONFIG", "GET", name])).await;
     answer.ok()?.field(name).map(str::to_owned)
+}
+
+/// Returns whether a key that is no string is a bitmap. `BITFIELD` accepts only those two types, and
+/// unlike `TYPE`, it is among the permissions of a client.
+async fn is_bitmap(connection: &mut Connection, key: &str) -> bool {
+    let read = resp::command(&["BITFIELD", key, "GET", "u1", "0"]);
+    connection.ask(read).await.is_ok()
 }
 
 /// Returns the names of the masters that a sentinel monitors.

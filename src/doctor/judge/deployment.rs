@@ -9,26 +9,37 @@ use crate::redis::connection::probe::info::Info;
 const USE_SENTINEL_URL_ADVICE: &str = "connect through the sentinels, so that a master that is cut off grants no locks: \
                              redis-sentinel://SENTINEL:26379?sentinelServiceName=NAME (SENTINEL MASTERS lists the names)";
 const REPLICA_ADVICE: &str = "if a replica can be promoted, connect through the master's sentinels (redis-sentinel://), or give --acknowledged-by \
-                           with the number of replicas; if none can, disconnect the replicas";
+                           with the number of replicas (after a failover, locks then stop until the new master has that many); \
+                           if none can, disconnect the replicas";
 
 /// The kind of deployment that the doctor has found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Deployment {
     /// A stable name for the kind, for programs.
     pub kind: &'static str,
     /// A description of the deployment and its guarantees, for people.
-    pub promise: &'static str,
+    pub promise: String,
 }
 
 /// Returns the kind of deployment. `None` if a server is unsuitable as a node, or none could be examined.
-pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
+/// The description promises nothing that the `findings` deny.
+pub(crate) fn deployment(facts: &SetFacts, findings: &[Finding]) -> Option<Deployment> {
+    let is_found = |code| findings.iter().any(|finding| finding.code == code);
     if facts.nodes.iter().all(|node| node.info().is_none())
         || facts.nodes.iter().any(|node| node.unfit().is_some())
     {
         return None;
     }
-    let (kind, promise) = if facts.nodes.iter().any(|node| node.is_slot) {
+    let is_cluster = facts.nodes.iter().any(|node| node.is_slot);
+    let mut counts = facts.nodes.iter().filter_map(NodeFacts::master_count);
+    let (kind, promise) = if is_cluster && counts.any(|count| count.size == 1) {
+        (
+            "cluster",
+            "Cluster of one shard: there are no locks while its master is down. After a failover, a lock can have two \
+             holders, unless all replicas acknowledge each vote.",
+        )
+    } else if is_cluster {
         (
             "cluster",
             "Cluster: the nodes of a lock are three hash slots. A lock has one holder through failovers and finished moves of slots, unless a majority \
@@ -57,12 +68,28 @@ pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
             "One master: a lock has one holder, and there are no locks while it is down. If a service hides a standby behind its \
              address, a failover can give a lock two holders.",
         )
+    } else if is_found("too_few_nodes") {
+        (
+            "independent_masters",
+            "Too few masters: a lock has one holder, and there are no locks while any of them is down.",
+        )
+    } else if is_found("same_host") {
+        (
+            "independent_masters",
+            "Masters that share a machine: a lock has one holder, but locks outlast a machine's failure only if a \
+             majority of the nodes runs elsewhere.",
+        )
     } else {
         (
             "independent_masters",
             "Independent masters: a lock has one holder, and locks go on while a minority of the nodes fails.",
         )
     };
+    let mut promise = promise.to_owned();
+    if !facts.has_restart_guard {
+        promise +=
+            " But the restart guard is off, so a restart, a flush or a failover can give a lock two holders.";
+    }
     Some(Deployment { kind, promise })
 }
 
@@ -242,7 +269,8 @@ fn judge_slot(DiscoveryFacts { count, failures }: &DiscoveryFacts, server: &Serv
         findings.push(Finding::warning(
             "too_few_shards",
             seen,
-            "use three shards or more; while there is only one, pass --acknowledged-by 1, so that each lock waits for a replica",
+            "use three shards or more; while there is only one, pass --acknowledged-by 1, so that each lock waits for a replica \
+             (after a failover, locks then stop until the new master has a replica)",
         ));
     }
     if server.needs_full_coverage {

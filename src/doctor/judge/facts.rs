@@ -106,8 +106,9 @@ pub(crate) struct ServerFacts {
     pub(crate) wake_up_fault: Option<Fault>,
     /// The server's `INFO`. `None` if this user may not read it.
     pub(crate) info: Option<Info>,
-    /// The settings with `appendfsync` in their name. Empty if the server does not show them.
+    /// The settings with `appendfsync` in their name, and `io-threads`. Empty if the server does not show them.
     pub(crate) fsync: Vec<(String, String)>,
+    pub(crate) roaring_bitmaps: Option<RoaringBitmaps>,
     /// The server's incarnation. It is unique unless the data was copied from another node. `None` if no incarnation is stored
     /// yet.
     pub(crate) incarnation: Option<IncarnationId>,
@@ -137,6 +138,15 @@ pub(crate) struct ServerFacts {
     pub(crate) services: Vec<String>,
     /// Whether the server is a proxy that closes the connection on commands which it does not support.
     pub(crate) is_limited_proxy: bool,
+}
+
+/// How `bitmap-default-roaring`, a setting of Redis 8.12 and later, affects the table of counters.
+#[derive(Debug)]
+pub(crate) enum RoaringBitmaps {
+    /// The next `BITFIELD` will turn the table into a bitmap, which `GET` cannot read.
+    Enabled,
+    /// The table with this key is a bitmap. It stays one if the setting is turned off.
+    TableConverted { key: String },
 }
 
 /// The result of asking all sentinels of a group, or all masters of a cluster, for a node's master.

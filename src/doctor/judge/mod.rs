@@ -31,8 +31,8 @@ mod slot_moves;
 pub use deployment::Deployment;
 pub(crate) use deployment::deployment;
 pub(crate) use facts::{
-    ClockOffset, DiscoveryFacts, ListsInUse, LocksWithoutExpiry, NodeFacts, PeerFacts, ServerFacts, SetFacts,
-    Shard,
+    ClockOffset, DiscoveryFacts, ListsInUse, LocksWithoutExpiry, NodeFacts, PeerFacts, RoaringBitmaps,
+    ServerFacts, SetFacts, Shard,
 };
 pub use faults::rejection_advice;
 pub(crate) use foreign_keys::MANY_FOREIGN_KEYS;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::deployment;
-use super::facts::{NodeFacts, ServerFacts};
+use super::facts::{NodeFacts, RoaringBitmaps, ServerFacts};
 use super::faults::{self, DISK_ADVICE, MEMORY_ADVICE};
 use super::foreign_keys;
 use super::rights::{self, MissingRight, Purpose, SELECT};
@@ -150,6 +150,7 @@ fn judge_server(
     }
     findings.extend(foreign_keys::judge(node));
     findings.extend(counter_ahead(server));
+    findings.extend(server.roaring_bitmaps.as_ref().map(roaring_bitmaps));
     findings.extend(speed(server, node, request_timeout));
     findings.extend(disk(server, request_timeout));
     findings.extend(deployment::too_few_replicas(node));
@@ -222,6 +223,26 @@ fn counter_ahead(server: &ServerFacts) -> Option<Finding> {
             ..Finding::warning("counter_ahead", seen, "if the server's clock is behind, correct it; otherwise keep the nodes' data")
         }
     })
+}
+
+fn roaring_bitmaps(found: &RoaringBitmaps) -> Finding {
+    const HARM: &str =
+        "locks cannot be inspected, and clients with a counter retention or without +bitfield get no locks";
+    match found {
+        RoaringBitmaps::Enabled => Finding::warning(
+            "roaring_bitmaps",
+            format!("bitmap-default-roaring is yes: after the next lock with a fencing token, {HARM}"),
+            "use bitmap-default-roaring no",
+        ),
+        RoaringBitmaps::TableConverted { key } => Finding::error(
+            "roaring_bitmaps",
+            format!("bitmap-default-roaring has turned the table of fencing counters into a bitmap: {HARM}"),
+            format!(
+                "use bitmap-default-roaring no. Then check the nodes' clocks, and delete the key {key:?}: tokens \
+                 continue from the clocks, as after a loss of data"
+            ),
+        ),
+    }
 }
 
 /// Warns before the server is out of memory.

@@ -415,3 +415,30 @@ fn a_rejection_has_advice_and_an_outage_has_none() {
     assert!(rejection_advice(&alert).is_some_and(|advice| advice.contains("--tls-cert")));
     assert_eq!(rejection_advice(&Fault::silence()), None);
 }
+
+#[test]
+fn roaring_bitmaps_are_named_instead_of_the_failed_lock() {
+    let enabled = with_server(|server| server.roaring_bitmaps = Some(RoaringBitmaps::Enabled));
+    assert_eq!(found(&enabled), ["n1 roaring_bitmaps"]);
+
+    let key = "p:#counters:1#views";
+    let mut converted = with_server(|server| {
+        server.roaring_bitmaps = Some(RoaringBitmaps::TableConverted { key: key.into() });
+    });
+    converted.nodes[1].lock_fault = Some(Fault::UnknownFormat { key: key.into() });
+    assert_eq!(found(&converted), ["n1 roaring_bitmaps"]);
+    assert!(judge(&converted)[0].advice.contains("bitmap-default-roaring no"));
+}
+
+#[test]
+fn the_promise_agrees_with_the_findings() {
+    let promise = |facts: SetFacts| deployment(&facts, &judge(&facts)).unwrap().promise;
+    assert!(promise(set()).ends_with("locks go on while a minority of the nodes fails."));
+    assert!(!promise(with_server(|server| server.host = Some("h0".into()))).contains("minority"));
+    let mut two = set();
+    two.nodes.pop();
+    assert!(promise(two).contains("no locks while any of them is down"));
+    let mut unguarded = set();
+    unguarded.has_restart_guard = false;
+    assert!(promise(unguarded).contains("two holders"));
+}

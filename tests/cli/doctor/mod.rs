@@ -104,3 +104,28 @@ async fn report_is_grouped_by_node_and_ends_in_verdict() {
     let output = finish(with(&testbed.urls(), &["doctor", "--ttl", "1ms"])).await;
     assert_eq!(output.status.code(), Some(2), "{}", text(&output.stderr));
 }
+
+#[tokio::test]
+async fn the_summary_agrees_with_the_printed_findings() {
+    let testbed = Testbed::start(3).await.unwrap();
+    for node in testbed.nodes() {
+        set(
+            node,
+            &[("appendfsync", "everysec"), ("maxmemory-policy", "allkeys-lru")],
+        )
+        .await;
+    }
+    // The same words are an error on this node, and a warning on the others.
+    set(&testbed.nodes()[2], &[("maxmemory", "1gb")]).await;
+    let shown = text(&finish(with(&testbed.urls(), &["doctor"])).await.stdout);
+    let warnings = shown.matches("\n  warning: ").count();
+    assert!(
+        shown.contains(&format!("\n1 error, {warnings} warnings on 3 nodes")),
+        "{shown}"
+    );
+    assert_eq!(shown.matches("\n  error: ").count(), 1, "{shown}");
+    assert!(
+        shown.contains("fail together") && !shown.contains("minority"),
+        "{shown}"
+    );
+}

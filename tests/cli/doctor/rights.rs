@@ -93,7 +93,7 @@ async fn recommended_rights_pass() {
     assert_eq!(shown.matches("+latency|latest").count(), 1, "{shown}");
     assert!(
         shown.starts_with("each node\n")
-            && shown.ends_with("1 warning on 5 nodes; 15 things could not be checked\n"),
+            && shown.ends_with("1 warning on 5 nodes; 3 things could not be checked\n"),
         "{shown}"
     );
 }

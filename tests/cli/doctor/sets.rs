@@ -84,8 +84,9 @@ async fn misconfigured_node_sets_are_reported() {
     let as_text = with(&right, &[&["doctor"], &short[..]].concat());
     let (_, output) = tokio::join!(finds("no quorum", &right, &short, 69, &expected), finish(as_text));
     let shown = text(&output.stdout);
+    // The two nodes that refuse connections share a finding.
     assert!(
-        shown.ends_with("3 errors, 2 warnings on 5 nodes; NO QUORUM IS REACHABLE\n"),
+        shown.ends_with("2 errors, 2 warnings on 5 nodes; NO QUORUM IS REACHABLE\n"),
         "{shown}"
     );
 }

@@ -50,6 +50,7 @@ fn document(check_up: &CheckUp) -> Value {
     let findings: Vec<_> = check_up.findings.iter().map(finding_document).collect();
     let deployment = check_up
         .deployment
+        .as_ref()
         .map(|deployment| json!({"kind": deployment.kind, "promise": deployment.promise}));
     json!({
         "deployment": deployment,
@@ -70,9 +71,23 @@ fn finding_document(finding: &Finding) -> Value {
     })
 }
 
-/// Formats the findings in sections: those of each single node, those that nodes share, and those of the node set.
 fn text(check_up: &CheckUp) -> String {
     let mut text = String::new();
+    let mut shown = Vec::new();
+    for (heading, findings) in sections(check_up) {
+        write_section(&mut text, &heading, &findings);
+        shown.extend(findings);
+    }
+    if let Some(deployment) = &check_up.deployment {
+        let _ = writeln!(text, "{}", deployment.promise);
+    }
+    let _ = writeln!(text, "{}", summary_line(check_up, &shown));
+    text
+}
+
+/// Groups the findings under headings: those of each single node, those that nodes share, and those of the node set.
+fn sections(check_up: &CheckUp) -> Vec<(String, Vec<&Finding>)> {
+    let mut sections = Vec::new();
     for node in &check_up.nodes {
         let version = node
             .version
@@ -88,7 +103,7 @@ fn text(check_up: &CheckUp) -> String {
         let of_node = check_up.findings.iter().filter(|finding| {
             finding.node.as_ref() == Some(&node.name) && nodes_with(check_up, finding).len() == 1
         });
-        write_section(&mut text, &heading, of_node);
+        sections.push((heading, of_node.collect()));
     }
     // Print a finding that several nodes have only once, using the first node's copy.
     let mut shared: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -104,15 +119,11 @@ fn text(check_up: &CheckUp) -> String {
         } else {
             nodes.join(", ")
         };
-        write_section(&mut text, &heading, findings.into_iter());
+        sections.push((heading, findings));
     }
     let of_set = check_up.findings.iter().filter(|finding| finding.node.is_none());
-    write_section(&mut text, "the set of nodes", of_set);
-    if let Some(deployment) = check_up.deployment {
-        let _ = writeln!(text, "{}", deployment.promise);
-    }
-    let _ = writeln!(text, "{}", summary_line(check_up));
-    text
+    sections.push(("the set of nodes".to_owned(), of_set.collect()));
+    sections
 }
 
 /// Returns the names of the nodes that have a finding identical to this one.
@@ -129,15 +140,15 @@ fn has_same_finding(check_up: &CheckUp, node: &CheckedNode, finding: &Finding) -
     check_up.findings.iter().any(|other| {
         other.node.as_ref() == Some(&node.name)
             && other.code == finding.code
+            && other.severity == finding.severity
             && other.seen == finding.seen
             && other.advice == finding.advice
     })
 }
 
 /// Writes findings under a heading. Writes nothing if there are none.
-fn write_section<'a>(text: &mut String, heading: &str, findings: impl Iterator<Item = &'a Finding>) {
-    let mut findings = findings.peekable();
-    if findings.peek().is_some() {
+fn write_section(text: &mut String, heading: &str, findings: &[&Finding]) {
+    if !findings.is_empty() {
         let _ = writeln!(text, "{}", escape_control_characters(heading));
     }
     for finding in findings {
@@ -148,16 +159,16 @@ fn write_section<'a>(text: &mut String, heading: &str, findings: impl Iterator<I
     }
 }
 
-/// Returns the final line, which counts the findings by severity.
-fn summary_line(check_up: &CheckUp) -> String {
+/// Returns the final line, which counts the `shown` findings by severity.
+fn summary_line(check_up: &CheckUp, shown: &[&Finding]) -> String {
     let mut counts = Vec::new();
-    counts.extend(count_text(check_up, Severity::Error, "error"));
-    counts.extend(count_text(check_up, Severity::Warning, "warning"));
+    counts.extend(count_text(shown, Severity::Error, "error"));
+    counts.extend(count_text(shown, Severity::Warning, "warning"));
     if counts.is_empty() {
         counts.push("nothing found".to_owned());
     }
     let nodes = counted(check_up.nodes.len(), "node");
-    let unchecked = count_text(check_up, Severity::Unknown, "thing")
+    let unchecked = count_text(shown, Severity::Unknown, "thing")
         .map(|things| format!("; {things} could not be checked"));
     let quorum_warning = if check_up.has_quorum_in_reach() {
         ""
@@ -172,7 +183,10 @@ fn summary_line(check_up: &CheckUp) -> String {
 }
 
 /// Formats the number of findings with this severity, such as "2 errors". Returns `None` if there are none.
-fn count_text(check_up: &CheckUp, severity: Severity, noun: &str) -> Option<String> {
-    let count = count(check_up, severity);
+fn count_text(findings: &[&Finding], severity: Severity, noun: &str) -> Option<String> {
+    let count = findings
+        .iter()
+        .filter(|finding| finding.severity == severity)
+        .count();
     (count > 0).then(|| counted(count, noun))
 }

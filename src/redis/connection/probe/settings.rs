@@ -4,6 +4,7 @@
 
 use super::finding::Finding;
 use super::info::Info;
+use super::major_and_minor;
 use crate::node::{Advice, Unfit};
 use crate::options::literal;
 use crate::protocol::node::fault::further_advice;
@@ -12,6 +13,7 @@ use crate::protocol::set::incarnation::Durability;
 /// Returns whether every acknowledged write survives a crash of the server, and a finding if that is not certain.
 ///
 /// `fsync` has the settings with `appendfsync` in their name. It is empty if the server rejected `CONFIG GET`.
+/// The doctor adds `io-threads`.
 pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability, Option<Finding>) {
     // The advice uses `CONFIG SET`, which writes the append-only file at once. A server that restarts with `appendonly
     // yes` and without that file ignores its snapshot, and starts empty.
@@ -31,7 +33,7 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
             "use no-appendfsync-on-rewrite no",
         ),
         // M1 tolerates the loss that I/O threads risk, whereas a new ID at each restart would cost leases, and nodes of a pinned set.
-        (Some("always"), _) => (Durability::Full, io_threads(info)),
+        (Some("always"), _) => (Durability::Full, io_threads(info, fsync)),
         (Some(policy), _) => partial(
             "appendfsync_not_always",
             format!("appendfsync is {policy}: a crash may lose the latest completion marks of scheduled jobs"),
@@ -41,11 +43,18 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
     }
 }
 
-/// Returns a finding if the server's I/O threads can send a reply before the write is on disk. Redis has such threads since 8.0.
-/// Valkey, whose threads wait for the disk, reports a `redis_version` of 7.
-fn io_threads(info: &Info) -> Option<Finding> {
-    let major: u32 = info.text("redis_version")?.split('.').next()?.parse().ok()?;
-    (major >= 8 && info.number("io_threads_active") == Some(1)).then(|| {
+/// Returns a finding if the server's I/O threads can send a reply before the write is on disk.
+///
+/// Redis has such threads since 8.0. Valkey's threads do that in 9.1 and 9.2 (its pull request 5803 has the fix).
+/// Valkey shows its threads in `INFO` only while they are busy, so the setting counts, too.
+fn io_threads(info: &Info, settings: &[(String, String)]) -> Option<Finding> {
+    let may_reply_early = match info.text("valkey_version") {
+        Some(version) => matches!(major_and_minor(version)?, (9, 1 | 2)),
+        None => major_and_minor(info.text("redis_version")?)?.0 >= 8,
+    };
+    let has_threads = info.number("io_threads_active") == Some(1)
+        || setting(settings, "io-threads").is_some_and(|threads| threads != "1");
+    (may_reply_early && has_threads).then(|| {
         Finding::warning(
             "io_threads",
             "io-threads is above 1: despite appendfsync always, a crash may lose the latest locks and completion marks",
@@ -203,6 +212,24 @@ mod tests {
             (
                 "redis_version:7.2.4\nvalkey_version:9.1.0\nio_threads_active:1",
                 &[("appendfsync", "always")],
+                Durability::Full,
+                Some("io_threads"),
+            ),
+            (
+                "redis_version:7.2.4\nvalkey_version:9.2.2\nio_threads_active:0",
+                &[("appendfsync", "always"), ("io-threads", "4")],
+                Durability::Full,
+                Some("io_threads"),
+            ),
+            (
+                "redis_version:7.2.4\nvalkey_version:9.2.2\nio_threads_active:0",
+                &[("appendfsync", "always"), ("io-threads", "1")],
+                Durability::Full,
+                None,
+            ),
+            (
+                "redis_version:7.2.4\nvalkey_version:9.0.3\nio_threads_active:1",
+                &[("appendfsync", "always"), ("io-threads", "4")],
                 Durability::Full,
                 None,
             ),
