@@ -85,7 +85,7 @@ async fn superseded_master_grants_and_renews_nothing() {
 }
 
 #[tokio::test]
-async fn replicated_lease_survives_fail_over() {
+async fn replicated_lease_survives_fail_over_if_the_old_master_returns_at_once() {
     let testbed = pair().await;
     let [master, replica] = testbed.nodes() else {
         unreachable!()
@@ -106,6 +106,37 @@ async fn replicated_lease_survives_fail_over() {
     eventually("the restart guard refuses new locks", async || {
         let refused = other.lock("other").try_acquire().await.unwrap_err();
         only_fault(&refused).gives_locks_in().is_some()
+    })
+    .await;
+}
+
+/// The client never lowers the number by itself, because a master that is cut off has lost its replica, too.
+#[tokio::test]
+async fn after_a_fail_over_nothing_is_renewed_or_granted_until_the_new_master_has_a_replica() {
+    let testbed = pair().await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let node = config(master).acknowledged_by(1, 5 * MOMENT);
+    let builder = Redlock::builder().node(node).node_budget(PATIENCE);
+    let builder = builder.restart_guard(false).connect_timeout(PATIENCE);
+    let redlock = builder.connect().await.unwrap();
+    let lease = redlock.lock("job").forever().acquire().await.unwrap();
+    // The old master refuses clients, and follows nobody.
+    replica.command(&["REPLICAOF", "NO", "ONE"]).await.unwrap();
+    master.proxy().unwrap().lead_to(replica.direct_addr());
+    master.command(&["REPLICAOF", "127.0.0.1", "0"]).await.unwrap();
+    eventually("the new master lacks a replica", async || {
+        assert!(lease.extend().await.is_err());
+        let refused = redlock.lock("other").try_acquire().await.unwrap_err();
+        matches!(only_fault(&refused), Fault::NotReplicated { .. })
+    })
+    .await;
+
+    let port = replica.direct_addr().port().to_string();
+    master.command(&["REPLICAOF", "127.0.0.1", &port]).await.unwrap();
+    eventually("locks are granted again", async || {
+        redlock.lock("other").try_acquire().await.is_ok()
     })
     .await;
 }

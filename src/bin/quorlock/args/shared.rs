@@ -50,7 +50,8 @@ pub(crate) struct Nodes {
     /// How long to wait until a quorum of nodes is connected. A longer --wait extends this time; a shorter one does not limit it
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_CONNECT_TIMEOUT", default_value = "5s", value_parser = duration)]
     pub(crate) connect_timeout: Duration,
-    /// Count a node's grants and renewals only once this many of its replicas have them. For a master with a failover: give the
+    /// Count a node's grants and renewals only once this many of its replicas have them. After a failover, locks
+    /// stop until the new master has that many. For a master with a failover: give the
     /// number of all replicas that can be promoted. The user needs +wait
     #[arg(long, value_name = "N", env = ACKNOWLEDGED_BY, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) acknowledged_by: Option<u32>,

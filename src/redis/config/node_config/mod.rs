@@ -181,6 +181,9 @@ impl NodeConfig {
     /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. Keep it below the request
     /// timeout, which covers the whole request and reports only a timeout.
     ///
+    /// **After a failover, the new master has one replica fewer.** If that leaves fewer than `replicas`, leases
+    /// end, and no lock is granted until another replica has joined.
+    ///
     /// This costs a connection, a second round trip to the master, and one to its replicas. The ACL user needs `+wait`.
     /// [The manual](crate::docs::deployments#one-master-with-replicas) explains what this guarantees.
     ///
