@@ -59,6 +59,14 @@ pub trait RedlockExt {
     /// in the order of [`nodes`](Redlock::nodes). A node has two seconds. The key expires within ten seconds.
     async fn check_writes(&self) -> Vec<Result<Duration, Fault>>;
 
+    /// Tests on each node whether as many replicas acknowledge a write as a vote needs, and returns the results
+    /// in the order of [`nodes`](Redlock::nodes). A node whose votes need no replica is sent nothing.
+    async fn check_replicas(&self) -> Vec<Result<(), Fault>>;
+
+    /// Removes the fencing counters of a benchmark's locks, which must have random names. Also removes a node's
+    /// table of counters, if only the benchmark has used that table. A node that fails keeps its counters.
+    async fn remove_trial_counters(&self, resources: &[String]);
+
     /// Counts the waiters ahead of this client, with one request to each node. `None` if no quorum answers.
     async fn waiters_ahead(&self, resource: &str) -> Option<usize>;
 
@@ -142,6 +150,23 @@ impl RedlockExt for Redlock {
         let inspectors = Vec::from_iter(partitions.map(|partition| self.inner.inspector(partition)));
         let checks = join_all(inspectors.iter().map(Inspector::check_writes));
         checks.boxed().await.concat()
+    }
+
+    async fn check_replicas(&self) -> Vec<Result<(), Fault>> {
+        let sets = self.node_sets();
+        let nodes = sets.iter().flat_map(|nodes| nodes.members());
+        let checks = Vec::from_iter(nodes.map(|node| node.admin().check_replicas()));
+        join_all(checks).boxed().await
+    }
+
+    async fn remove_trial_counters(&self, resources: &[String]) {
+        let keys = resources
+            .iter()
+            .flat_map(|resource| options::key(&self.inner.prefix, resource));
+        let (keys, sets) = (Arc::<[_]>::from_iter(keys), self.node_sets());
+        let nodes = sets.iter().flat_map(|nodes| nodes.members());
+        let removals = Vec::from_iter(nodes.map(|node| node.admin().remove_trial_counters(keys.clone())));
+        join_all(removals).boxed().await;
     }
 
     async fn waiters_ahead(&self, resource: &str) -> Option<usize> {

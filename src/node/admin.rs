@@ -100,6 +100,21 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
+    /// Tests whether as many replicas acknowledge a write as a vote needs (R6). Sends nothing if a vote needs
+    /// none. The node limits the time of this check itself.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    fn check_replicas(&self) -> BoxFuture<'static, Result<(), Fault>> {
+        ready(Ok(())).boxed()
+    }
+
+    /// Removes the counters of the locks with these keys, which no other client has ever used.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    fn remove_trial_counters(&self, _keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<(), Fault>> {
+        unsupported()
+    }
+
     /// Stores the guard window (M8).
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
         let _ = window;

@@ -8,6 +8,7 @@
 //! | `queues.rs` | reads who waits for locks |
 //! | `notes.rs` | encodes and decodes the notes of holders |
 //! | `counters.rs` | decodes a table of fencing counters, and resets a corrupt counter |
+//! | `trial_counters.rs` | removes the counters of a benchmark |
 //! | `declaring.rs` | declares a script's optional keys if the user may |
 //! | `marks.rs` | lists and deletes the completion marks of scheduled jobs |
 //! | `jobs.rs` | stores, reads and deletes the records of scheduled jobs |
@@ -29,4 +30,6 @@ pub(crate) mod notes;
 pub(crate) mod persistence;
 pub(crate) mod queues;
 pub(crate) mod registrations;
+#[cfg(feature = "cli")]
+pub(crate) mod trial_counters;
 pub(crate) mod write_probe;

@@ -89,7 +89,9 @@ impl Heartbeat {
         };
         // If a node's restart guard begins, store the start time on the node before reporting it. A short-lived client may exit
         // at the report, and the next client would start the wait anew.
+        self.note_earlier_use(&start.view, &answers);
         self.update_records(&recipients, &start.view, &mut answers).await;
+        self.note_earlier_use(&start.view, &answers);
         let decisions =
             lock(&self.membership).decide(started, self.uptime.now(), &start.view, &connected, &answers);
         let must_retry = decisions.len() < answers.len();
@@ -433,6 +435,17 @@ impl Heartbeat {
         log_guarded(&newly_guarded, self.was_used.load(Relaxed), &self.key_prefix);
     }
 
+    /// Notes the signs of use in the nodes' records, so that no message advises `quorlock init`, which would
+    /// refuse. An update of the records drops what earlier incarnations have stored, and dates a new list.
+    fn note_earlier_use(&self, view: &View, answers: &[HeartbeatAnswer]) {
+        let mut replies = answers.iter().map(|answer| &answer.registered);
+        if !self.was_used.load(Relaxed)
+            && replies.any(|reply| !reply.acceptor.is_empty() || reply.node.was_used_before_guard(view))
+        {
+            self.was_used.store(true, Relaxed);
+        }
+    }
+
     /// Returns the log entry for a node in its restart guard. Returns it only once for each server process and incarnation.
     fn newly_guarded(&self, node: &NodeHandle, eligibility: &Eligibility) -> Option<Guarded> {
         let link = node.pipeline.link()?;
@@ -445,6 +458,7 @@ impl Heartbeat {
             || grants_others
             || eligibility.replaced_until.is_some()
             || link.incarnation().has_predecessor()
+            || link.had_table == Some(true)
         {
             self.was_used.store(true, Relaxed);
         }

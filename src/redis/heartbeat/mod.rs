@@ -72,7 +72,7 @@ pub(super) struct Heartbeat {
     schedule_origin: Option<Instant>,
     /// Whether this client has itself changed the stored guard window, so that it need not warn about the change.
     has_stored_window: AtomicBool,
-    /// Whether a node has been seen past its restart guard, or with data from an earlier server.
+    /// Whether a node has been seen past its restart guard, or with a sign of earlier use.
     pub(super) was_used: AtomicBool,
     /// Whether a quorum has answered a heartbeat.
     has_beaten: AtomicBool,

@@ -55,6 +55,9 @@ pub(crate) struct RedisNode {
     handle: NodeHandle,
     heartbeat: Arc<Heartbeat>,
     announcements: Announcements,
+    /// `None` if votes count without waiting for replicas.
+    #[cfg(feature = "cli")]
+    replica_check: Option<Arc<replicas::ReplicaCheck>>,
     runtime: Runtime,
     retired: CancellationToken,
     _stop_tasks: DropGuard,
@@ -91,6 +94,9 @@ impl RedisNode {
         ));
         let (announcements, subscriptions) =
             Announcements::new(endpoint.clone(), pipeline.clone(), subscribers);
+        #[cfg(feature = "cli")]
+        let replica_check = (endpoint.node.acknowledgement)
+            .map(|wanted| Arc::new(replicas::ReplicaCheck::new(endpoint.clone(), wanted)));
         let handle = NodeHandle { endpoint, pipeline };
         let driver = Driver::new(handle.clone(), heartbeat.clone(), retired.clone());
         runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(driver.run()));
@@ -99,6 +105,8 @@ impl RedisNode {
             handle,
             heartbeat: heartbeat.clone(),
             announcements,
+            #[cfg(feature = "cli")]
+            replica_check,
             runtime: runtime.clone(),
             retired,
             _stop_tasks: stop.drop_guard(),
@@ -300,6 +308,23 @@ impl Admin for RedisNode {
         let NodeHandle { endpoint, pipeline } = self.handle.clone();
         let key = jobs::key(&endpoint.key(key));
         async move { jobs::delete(&pipeline, &key).await }.boxed()
+    }
+
+    #[cfg(feature = "cli")]
+    fn check_replicas(&self) -> BoxFuture<'static, Result<(), Fault>> {
+        let (check, pipeline) = (self.replica_check.clone(), self.handle.pipeline.clone());
+        async move {
+            let Some(check) = check else { return Ok(()) };
+            let link = pipeline.connected()?;
+            check.run(&link).await
+        }
+        .boxed()
+    }
+
+    #[cfg(feature = "cli")]
+    fn remove_trial_counters(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<(), Fault>> {
+        let node = self.handle.clone();
+        async move { crate::redis::admin::trial_counters::remove(&node, &keys).await }.boxed()
     }
 
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {

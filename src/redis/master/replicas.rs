@@ -4,6 +4,8 @@
 //! temporary key, and waits until the replicas have that write. Replication keeps the order, so the replicas then have the vote, too.
 
 use std::sync::Arc;
+#[cfg(feature = "cli")]
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -29,13 +31,7 @@ pub(super) async fn confirm_votes(
     wanted: Acknowledgement,
     mut inbox: mpsc::UnboundedReceiver<PendingVote>,
 ) {
-    let mut worker = Worker {
-        key: ProbeKey::new(&endpoint.prefix),
-        endpoint,
-        wanted,
-        connection: ReusableConnection::default(),
-        run_id: None,
-    };
+    let mut worker = Worker::new(endpoint, wanted);
     let mut votes = Vec::new();
     while inbox.recv_many(&mut votes, usize::MAX).await > 0 {
         votes.retain(|vote| !vote.responder.is_abandoned());
@@ -63,6 +59,33 @@ pub(super) async fn confirm_votes(
     }
 }
 
+/// Tests for monitoring whether the replicas would acknowledge a vote. The test has a connection of its own,
+/// so that it delays no vote.
+#[cfg(feature = "cli")]
+pub(super) struct ReplicaCheck(tokio::sync::Mutex<Worker>);
+
+#[cfg(feature = "cli")]
+impl ReplicaCheck {
+    /// The request timeout of the default TTL. A longer wait would let scrapes and probes time out.
+    const MAX_WAIT: Duration = Duration::from_secs(3);
+
+    pub(super) fn new(endpoint: Arc<Endpoint>, wanted: Acknowledgement) -> ReplicaCheck {
+        let within = wanted.within.min(Self::MAX_WAIT);
+        ReplicaCheck(Worker::new(endpoint, Acknowledgement { within, ..wanted }).into())
+    }
+
+    pub(super) async fn run(&self, link: &Link) -> Result<(), Fault> {
+        let mut worker = self.0.lock().await;
+        // The master may be slow, too, and the test may have to connect first.
+        let after = worker.wanted.within + Self::MAX_WAIT;
+        let outcome = tokio::time::timeout(after, worker.wait_for_replicas(link)).await;
+        let outcome = outcome.map_err(|_| Fault::Timeout { after })?;
+        outcome.map_err(|reason| Fault::NotReplicated {
+            reason: reason.into(),
+        })
+    }
+}
+
 struct Worker {
     endpoint: Arc<Endpoint>,
     wanted: Acknowledgement,
@@ -73,6 +96,16 @@ struct Worker {
 }
 
 impl Worker {
+    fn new(endpoint: Arc<Endpoint>, wanted: Acknowledgement) -> Worker {
+        Worker {
+            key: ProbeKey::new(&endpoint.prefix),
+            endpoint,
+            wanted,
+            connection: ReusableConnection::default(),
+            run_id: None,
+        }
+    }
+
     /// Waits until enough replicas have everything that the server has written so far. The error is a message for the user.
     async fn wait_for_replicas(&mut self, link: &Link) -> Result<(), String> {
         let Acknowledgement { replicas, within, .. } = self.wanted;

@@ -72,6 +72,9 @@ pub(crate) static LEAVE: Script =
     Script::new(|| with_modules!("leave.lua", "registrations", "stored").into());
 /// Compare-and-set of a node's membership record (M8).
 pub(crate) const SWAP: &str = include_str!("swap.lua");
+/// Deletes a table of counters that only a benchmark has used.
+#[cfg(feature = "cli")]
+pub(crate) const DELETE_UNUSED_TABLE: &str = include_str!("delete_unused_table.lua");
 /// Reads the registered views.
 pub(crate) static LISTS: Script =
     Script::new(|| with_modules!("lists.lua", "registrations", "stored").into());

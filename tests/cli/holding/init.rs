@@ -3,9 +3,10 @@
 use common::{PATIENCE, acquire_on_all, tell};
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{Redlock, RedlockBuilder};
+use rustix::process::Signal;
 
 use crate::one_node;
-use crate::support::{finish, on_all, text, with};
+use crate::support::{Running, ends, finish, on_all, text, with};
 
 fn client(testbed: &Testbed) -> RedlockBuilder {
     Redlock::builder().urls(testbed.urls()).connect_timeout(PATIENCE)
@@ -78,4 +79,70 @@ async fn init_ignores_client_that_only_waited() {
     let waiting = client(&testbed).connect().await.unwrap();
     waiting.lock("job").try_acquire().await.unwrap_err();
     assert_eq!(init(&testbed).await, (Some(0), String::new()));
+}
+
+#[tokio::test]
+async fn init_is_not_advised_after_a_restart_from_a_snapshot() {
+    // Only the first client after the restart finds the old membership record. Later ones find the counters.
+    for (options, clients) in [("", 2), ("--no-fencing", 1)] {
+        let testbed = one_node().await;
+        // A server that is not durable gets a new incarnation in each restart.
+        on_all(&testbed, &["CONFIG", "SET", "appendfsync", "everysec"]).await;
+        let (node, urls) = (&testbed.nodes()[0], &testbed.urls());
+        ends(urls, &format!("run {options} --once-per day job -- true"), 0).await;
+        // The job's registration would expire by itself.
+        tell(node, &["DEL", "quorlock:#views"]).await;
+        for key in tell(node, &["KEYS", "*#client"]).await.as_array().unwrap() {
+            tell(node, &["DEL", key.as_str().unwrap()]).await;
+        }
+        tell(node, &["CONFIG", "SET", "appendfsync", "always"]).await;
+        tell(node, &["SET", "written", "with the earlier writes"]).await;
+        node.restart(Data::Keep).await.unwrap();
+        for _ in 0..clients {
+            let output = ends(urls, "status --guard-window 5m", 69).await;
+            assert!(
+                output.contains("restart guard") && !output.contains("quorlock init"),
+                "{output}"
+            );
+        }
+        assert_eq!(init(&testbed).await.0, Some(75));
+    }
+}
+
+const SHORT_BENCH: &str = "bench --duration 50ms --tasks 2 --waiters 2";
+
+#[tokio::test]
+async fn bench_leaves_new_nodes_new() {
+    let testbed = Testbed::start(3).await.unwrap();
+    on_all(&testbed, &["FLUSHALL"]).await;
+    ends(&testbed.urls(), SHORT_BENCH, 0).await;
+    // Only `init` can end so long a guard within the test.
+    let output = ends(&testbed.urls(), "status --guard-window 5m", 69).await;
+    assert!(output.contains("quorlock init"), "{output}");
+    assert_eq!(init(&testbed).await, (Some(0), String::new()));
+}
+
+#[tokio::test]
+async fn bench_keeps_the_counters_of_other_clients() {
+    let testbed = one_node().await;
+    let (node, urls) = (&testbed.nodes()[0], &testbed.urls());
+    let has_table = async || {
+        tell(node, &["EXISTS", "quorlock:#counters:1#views"])
+            .await
+            .as_int()
+            == Some(1)
+    };
+    // The first client arrives during the benchmark.
+    let mut bench = Running::start(with(urls, &["bench", "--duration=1h", "--tasks=1"]));
+    bench.said().await;
+    ends(urls, "run job -- true", 0).await;
+    tell(node, &["DEL", "quorlock:#views"]).await;
+    bench.signal(Signal::TERM);
+    bench.end().await;
+    assert!(has_table().await);
+
+    // After a restart from a snapshot, the table may be the only sign of use.
+    tell(node, &["DEL", "quorlock:#set#views"]).await;
+    ends(urls, SHORT_BENCH, 0).await;
+    assert!(has_table().await);
 }

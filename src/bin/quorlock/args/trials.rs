@@ -17,7 +17,7 @@ use crate::exit;
 /// over among tasks of this process. Takes about half a minute.
 ///
 /// Acquires real locks, with names of its own (bench:RANDOM:*, behind the prefix), and releases them. Their fencing tokens come
-/// from the nodes' table of counters; without the permission +bitfield, each name leaves a counter key for a day. Creates a node's record
+/// from the nodes' table of counters, which is removed again from nodes that no other client has used. Creates a node's record
 /// if there is none; touches no other key and no setting. The nodes are busy meanwhile: with --tasks 1, as busy as one client makes them.
 ///
 /// Ctrl-C ends the measurement early, and shows the results so far.

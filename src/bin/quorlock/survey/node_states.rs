@@ -44,6 +44,9 @@ impl Line {
     pub(crate) fn words(&self) -> String {
         match (self.up, &self.fault) {
             (true, None) => "up".to_owned(),
+            (true, Some(Fault::NotReplicated { reason })) => {
+                format!("up, but its replicas have not acknowledged a write: {reason}")
+            }
             (true, Some(fault)) => format!("up, but {fault}"),
             (false, Some(fault)) => fault.to_string(),
             (false, None) => "unknown".to_owned(),
@@ -172,26 +175,37 @@ fn time_until_quorum(lines: &[Line]) -> Option<Duration> {
     ready_in.get(nodes::quorum(lines.len()) - 1).copied()
 }
 
-/// Sends a test write to each node, and returns each node's health afterwards.
+/// Sends a test write to each node, and returns each node's health afterwards. With `--acknowledged-by`, the
+/// replicas must acknowledge a write, too.
 pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
     // Write before reading the connection states, so that a node that goes down during the write is reported
     // as down, without a write time.
-    let written = redlock.check_writes().await;
+    let (written, replicated) = tokio::join!(redlock.check_writes(), redlock.check_replicas());
     let partitions = redlock.partitions().into_iter().enumerate();
     let nodes =
         partitions.flat_map(|(partition, nodes)| nodes.into_iter().map(move |node| (partition, node)));
     nodes
-        .zip(written)
-        .map(|((partition, node), written)| line(node, partition, written, redlock))
+        .zip(written.into_iter().zip(replicated))
+        .map(|((partition, node), (written, replicated))| line(node, partition, written, replicated, redlock))
         .collect()
 }
 
-fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>, redlock: &Redlock) -> Line {
+fn line(
+    node: NodeStatus,
+    partition: usize,
+    written: Result<Duration, Fault>,
+    replicated: Result<(), Fault>,
+    redlock: &Redlock,
+) -> Line {
     let write = written.as_ref().ok().copied();
     let (up, fault, warnings) = match nodes::warnings(node.state) {
         // Prefer a failed write as the reported fault. The other reasons for excluding a node (a recent restart, another client
         // with a different node list) expire by themselves.
-        Ok(warnings) => (true, written.err().or(node.left_out), warnings),
+        Ok(warnings) => (
+            true,
+            written.err().or(replicated.err()).or(node.left_out),
+            warnings,
+        ),
         Err(fault) => (false, Some(fault), Vec::new()),
     };
     Line {

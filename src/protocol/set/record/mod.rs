@@ -100,6 +100,13 @@ impl NodeReading {
         used.any(|used| after(used, FOUNDING_PERIOD) <= self.now)
     }
 
+    /// Returns whether the stored membership record shows a use before the node's restart guard began. That
+    /// includes the record of an earlier incarnation, which a snapshot has brought back.
+    pub(crate) fn was_used_before_guard(&self, view: &View) -> bool {
+        let stored = self.set_record.as_ref();
+        stored.is_some_and(|stored| stored.was_used_before_guard(&self.record, view))
+    }
+
     /// Returns whether the node has joined a node list that conflicts with `view`.
     pub(crate) fn has_other_list(&self, view: &View) -> bool {
         self.lists()

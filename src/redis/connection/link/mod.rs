@@ -67,6 +67,8 @@ pub(crate) struct Link {
     discovered: Option<Arc<(Master, Arc<Addresses>)>>,
     /// Whether the server accepts `EVALSHA` for the lock script.
     has_script: bool,
+    /// Whether the table of counters existed when the server was probed. `None` if the user may not ask.
+    pub(crate) had_table: Option<bool>,
     /// The digests of the other scripts whose text the server has been sent.
     sent_scripts: Arc<Mutex<HashSet<&'static str>>>,
     /// Whether heartbeats ask only for their sections of `INFO`.
@@ -281,6 +283,7 @@ impl Link {
             dialled_at,
             discovered: discovered(route),
             has_script: permissions.has_script,
+            had_table: permissions.had_table,
             sent_scripts: Arc::default(),
             // Both came with Redis 7.
             has_info_sections: Arc::new(probe::has_sharded_channels(info).into()),
@@ -359,6 +362,7 @@ impl Link {
 struct Permissions {
     has_script: bool,
     table: TableAccess,
+    had_table: Option<bool>,
     cannot_publish: Option<Finding>,
 }
 
@@ -384,7 +388,9 @@ async fn check_permissions(
         // Plain commands could take a lock that this user cannot renew. The script refuses that lock, and names the missing permission.
         resp::command(&["PTTL", &target.table_key]),
     ];
-    let mut replies = connection.ask_all(commands).await?.into_iter();
+    let replies = connection.ask_all(commands).await?;
+    let table_ttl = replies.last().and_then(|reply| reply.as_ref().ok()?.as_i64());
+    let mut replies = replies.into_iter();
     let may_publish = !replies.next().is_some_and(|reply| is_denied(&reply));
     let by_digest = replies.next();
     let mut has_script = matches!(by_digest, Some(Ok(_)));
@@ -416,6 +422,8 @@ async fn check_permissions(
     Ok(Permissions {
         has_script,
         table,
+        // `PTTL` is -2 for a missing key.
+        had_table: table_ttl.map(|ttl| ttl != -2),
         cannot_publish: (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix)),
     })
 }

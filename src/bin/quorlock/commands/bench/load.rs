@@ -87,11 +87,7 @@ pub(crate) async fn measure(
         vote_counter: vote_counter.clone(),
         is_contended,
         number,
-        name: if is_contended {
-            plan.name("handed-over")
-        } else {
-            plan.name(number)
-        },
+        name: plan.load_name((!is_contended).then_some(number)),
         results: results.clone(),
     };
     let mut running = JoinSet::new();

@@ -180,6 +180,11 @@ async fn with_nodes(
         node.votes = votes.take(&node.name);
         node.failures.append(node.votes.faults.clone());
     }
+    if !results.plan.args.no_fencing {
+        // On new nodes, the counters would make `quorlock init` refuse.
+        let names = results.plan.fenced_names(results.nodes_per_lock());
+        let _ = timeout(nodes::CLEAN_UP_TIMEOUT, redlock.remove_trial_counters(&names)).await;
+    }
     nodes::clean_up(&redlock, nodes::CLEAN_UP_TIMEOUT).await;
 
     out::print(report, || json::document(&results), || text::text(&results))?;

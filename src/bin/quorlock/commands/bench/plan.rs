@@ -1,6 +1,5 @@
 //! The parameters of a benchmark run (lock names, TTLs and timeouts), and the timing of a single measurement.
 
-use std::fmt::Display;
 use std::time::Duration;
 
 use humantime::format_duration;
@@ -29,7 +28,7 @@ pub(crate) struct Plan {
     pub(crate) lock_ttl: Duration,
     /// The request timeout for each node.
     pub(crate) request_timeout: Duration,
-    /// How long the nodes keep counter keys of the benchmark's locks. There are normally none, unless the user lacks `+bitfield`.
+    /// How long the nodes keep counter keys that the benchmark has failed to remove.
     pub(crate) retention: Duration,
 }
 
@@ -73,9 +72,29 @@ impl Plan {
         self.args.duration * self.measurement_count() as u32
     }
 
-    /// Returns a lock name under this run's random prefix.
-    pub(crate) fn name(&self, what: impl Display) -> String {
-        format!("{}{what}", self.name)
+    /// Returns the name of a task's own lock, or with `None` that of the lock which all tasks want.
+    pub(crate) fn load_name(&self, task: Option<usize>) -> String {
+        match task {
+            Some(task) => format!("{}{task}", self.name),
+            None => format!("{}handed-over", self.name),
+        }
+    }
+
+    /// Returns the name of the lock that measures the round trip to a partition's node with this `index`.
+    pub(crate) fn round_trip_name(&self, index: usize, is_fenced: bool) -> String {
+        let kind = if is_fenced { "fenced" } else { "plain" };
+        format!("{}{kind}-{index}", self.name)
+    }
+
+    /// Returns the names of all locks that can have a fencing counter.
+    pub(crate) fn fenced_names(&self, nodes_per_lock: usize) -> Vec<String> {
+        let tasks = self.args.tasks.last().copied().unwrap_or_default();
+        let of_loads = (0..tasks)
+            .map(Some)
+            .chain([None])
+            .map(|task| self.load_name(task));
+        let of_round_trips = (0..nodes_per_lock).map(|index| self.round_trip_name(index, true));
+        of_loads.chain(of_round_trips).collect()
     }
 
     pub(crate) fn lock(&self, redlock: &Redlock, resource: &str) -> LockRequest {

@@ -166,8 +166,7 @@ impl Probe<'_> {
     /// Acquires and releases a lock, and returns the latency of the acquire. If the acquire fails, records the failure
     /// and returns `None`.
     async fn time_acquire(&mut self, plan: &Plan, is_fenced: bool) -> Option<Duration> {
-        let kind = if is_fenced { "fenced" } else { "plain" };
-        let name = plan.name(format_args!("{kind}-{}", self.index));
+        let name = plan.round_trip_name(self.index, is_fenced);
         let request = plan.lock(&self.redlock, &name).fencing(is_fenced);
         let request = request.node_budget(match self.consecutive_failures {
             0 => plan.round_trip_timeout(),
