@@ -5,6 +5,7 @@ mod foreign_keys;
 pub(crate) mod holders;
 mod jobs;
 mod partitions;
+mod replicas;
 mod resharding;
 pub(crate) mod status;
 pub(crate) mod top;

@@ -36,7 +36,6 @@ use crate::process::signals::{STOP, Signals};
 use crate::process::systemd::{Phase, Systemd};
 use crate::process::terminal::Terminal;
 use crate::survey::election;
-use health::Health;
 use rejection::Rejection;
 
 /// How long a leader waits before campaigning again after `quorlock break` asked it to stop. Without the delay, it
@@ -95,11 +94,8 @@ pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Repor
             EventLevel::Detail,
             &format!("answering probes at http://{address}/healthz"),
         );
-        let health = Health {
-            redlock: redlock.clone(),
-            lease: candidate.lease.subscribe(),
-        };
-        AbortOnDropHandle::new(tokio::spawn(http::serve(listener, health)))
+        let probes = health::serve(listener, redlock.clone(), candidate.lease.subscribe());
+        AbortOnDropHandle::new(tokio::spawn(probes))
     });
     let mut releaser = Releaser::new(&redlock, report);
     let end = candidate.serve(&mut releaser, &mut signals).await;
