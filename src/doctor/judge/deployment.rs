@@ -88,7 +88,7 @@ pub(crate) fn deployment(facts: &SetFacts, findings: &[Finding]) -> Option<Deplo
     let mut promise = promise.to_owned();
     if !facts.has_restart_guard {
         promise +=
-            " But the restart guard is off, so a restart, a flush or a failover can give a lock two holders.";
+            " But without the restart guard, a restart, a flush or a failover can give a lock two holders.";
     }
     Some(Deployment { kind, promise })
 }
