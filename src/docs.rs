@@ -56,16 +56,13 @@ pub mod reference {
     #[doc = text!("../docs/reference/benchmarks/README.md")]
     pub mod benchmarks {
         page!(build, "../docs/reference/benchmarks/build.md");
-        page!(composite, "../docs/reference/benchmarks/composite.md");
         page!(fleet, "../docs/reference/benchmarks/fleet.md");
         page!(overload, "../docs/reference/benchmarks/overload.md");
-        page!(partitions, "../docs/reference/benchmarks/partitions.md");
         page!(uncontended, "../docs/reference/benchmarks/uncontended.md");
     }
 
     /// The tool's commands, options and output.
     pub mod tool {
-        page!(bench, "../docs/reference/tool/bench.md");
         page!(doctor, "../docs/reference/tool/doctor.md");
         page!(inspecting, "../docs/reference/tool/inspecting.md");
         page!(json, "../docs/reference/tool/json.md");
