@@ -43,7 +43,6 @@ pub mod reference {
     page!(kubernetes, "../docs/reference/kubernetes.md");
     page!(library_details, "../docs/reference/library-details.md");
     page!(logging, "../docs/reference/logging.md");
-    page!(messages, "../docs/reference/messages.md");
     page!(metrics, "../docs/reference/metrics.md");
     page!(moving, "../docs/reference/moving.md");
     page!(nodes, "../docs/reference/nodes.md");
@@ -102,5 +101,5 @@ pub use reference::{tool::recipes, upgrading};
 
 /// Further pages for operators, after [`production`].
 pub mod operating {
-    pub use super::reference::{changing, kubernetes, messages, nodes, restarts};
+    pub use super::reference::{changing, kubernetes, nodes, restarts};
 }

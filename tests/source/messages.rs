@@ -1,5 +1,5 @@
-//! Each message that heads a row of `docs/reference/logging.md` occurs in a string of the source. Each
-//! warning and error of the log has such a row, unless it explains itself.
+//! Each message that heads a row of the log's tables in `docs/reference/logging.md` occurs in a string of the
+//! source. Each warning and error of the log has such a row, unless it explains itself.
 
 use std::fs;
 use std::path::Path;
@@ -12,6 +12,14 @@ const PLACEHOLDER: &str = "..";
 
 /// Words of the messages that say all that a reader needs, so that a row would only repeat them.
 const SELF_EXPLANATORY: &str = include_str!("self-explanatory.txt");
+
+/// Returns the section with the log's lines. Other sections quote words as short as `missing`, which would
+/// pass for the row of any warning that has them.
+fn log_section() -> String {
+    let page = fs::read_to_string(root().join("docs/reference/logging.md")).unwrap();
+    let (_, rest) = page.split_once("\n## Which lines to watch\n").unwrap();
+    rest.split("\n## ").next().unwrap().to_owned()
+}
 
 /// Returns the text in backticks in the first column of the page's tables.
 fn quotes(page: &str) -> Vec<&str> {
@@ -112,7 +120,7 @@ fn a_quote_is_missing_unless_a_string_of_the_code_has_it() {
 
 #[test]
 fn each_log_message_that_the_manual_quotes_is_in_the_source() {
-    let page = fs::read_to_string(root().join("docs/reference/logging.md")).unwrap();
+    let page = log_section();
     let strings = in_source(strings);
     let found = quotes(&page);
     assert!(found.len() > 20, "only {found:#?} were found");
@@ -135,7 +143,7 @@ fn a_warning_is_found_without_its_target() {
 
 #[test]
 fn each_warning_has_a_row_in_the_manual_or_explains_itself() {
-    let page = fs::read_to_string(root().join("docs/reference/logging.md")).unwrap();
+    let page = log_section();
     let mut warnings = in_source(warnings);
     assert!(warnings.len() > 40, "only {warnings:#?} were found");
     let mut known = Vec::from_iter(SELF_EXPLANATORY.lines());
@@ -149,7 +157,7 @@ fn each_warning_has_a_row_in_the_manual_or_explains_itself() {
     warnings.retain(|warning| !known.iter().any(|quote| has_quote(warning, quote)));
     assert!(
         warnings.is_empty(),
-        "give these a row in docs/reference/logging.md, or, if they say what happened and what to do, a line in \
-         tests/source/self-explanatory.txt: {warnings:#?}"
+        "give these a row under \"Which lines to watch\" in docs/reference/logging.md, or, if they say what \
+         happened and what to do, a line in tests/source/self-explanatory.txt: {warnings:#?}"
     );
 }
