@@ -30,7 +30,7 @@ pub(crate) async fn init(builder: RedlockBuilder) -> Outcome {
         // Takes five seconds.
         redlock.declare_new().await?;
     }
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     Ok(())
 }
 

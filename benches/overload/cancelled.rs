@@ -76,7 +76,7 @@ pub(crate) async fn add_table(arguments: &Arguments, report: &mut Report) -> Out
         sleep(SETTLING).await;
         rows.push(measure(load, &sites, arguments, report).await?);
         for site in sites {
-            site.redlock.shutdown().await;
+            site.redlock.shutdown_within(Duration::MAX).await;
         }
     }
     testbed.shutdown().await;

@@ -124,7 +124,7 @@ impl Client {
     /// Returns once all nodes have confirmed all deletions.
     pub(crate) async fn shutdown(&self) {
         if let Locks::Quorlock(redlock) = &self.locks {
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
         }
     }
 

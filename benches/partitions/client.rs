@@ -1,6 +1,7 @@
 //! The memory, the connections and the traffic of an idle client. It is a process of its own, so that its memory is all its own.
 
 use std::process::Stdio;
+use std::time::Duration;
 use std::time::Instant;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
@@ -19,7 +20,7 @@ pub(crate) async fn idle(url: &str, resources: &[String]) -> Outcome {
     let redlock = builder(url).for_resources(resources).connect().await?;
     println!("{}", anonymous_kib()? - before);
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     Ok(())
 }
 

@@ -159,7 +159,7 @@ impl Election {
     /// awaits [`asked_to_stop`](crate::LeaseHandle::asked_to_stop).
     ///
     /// The term continues if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should
-    /// return. [`Redlock::shutdown`] ends a campaign, but not a running term. To stop a leader, call [`Redlock::drain`]: it fires the
+    /// return. [`Redlock::shutdown_within`] ends a campaign, but not a running term. To stop a leader, call [`Redlock::drain`]: it fires the
     /// term's cancellation token, and the term lasts until `work` has returned.
     ///
     /// # Errors
@@ -243,7 +243,7 @@ impl Election {
     }
 
     /// Does the same as [`lead`](Self::lead) until `stop` completes. Then drops `work`, resigns in the background, and returns
-    /// `None`. [`Redlock::shutdown`] waits for the resignation.
+    /// `None`. [`Redlock::shutdown_within`] waits for the resignation.
     ///
     /// `work` gets no time to act on its cancellation token. If `work` must save its state, use `lead` with [`Redlock::drain`].
     /// `work` returns `()`, so it must handle its own errors.

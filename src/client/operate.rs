@@ -308,7 +308,7 @@ impl Redlock {
 
 /// # Detached leases
 impl Redlock {
-    /// Resumes a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its TTL from
+    /// Resumes a lease that was [detached](Lease::try_detach), here or in another process: asks the nodes to keep the lock for its TTL from
     /// now. The lease has the same fencing token, and the same [limits](DetachedLease#limits).
     ///
     /// Before this call returns, the key is set again on any node that has lost it. A node that hangs delays the call
@@ -361,7 +361,7 @@ impl Redlock {
         })
     }
 
-    /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and fencing token are ignored.
+    /// Releases a lease that was [detached](Lease::try_detach), here or in another process. The handle's TTL and fencing token are ignored.
     /// Nodes that fail are retried for this client's default TTL.
     ///
     /// If the set has [changed](crate::change) to nodes that this client may not connect to, nothing is deleted, and the outcome is

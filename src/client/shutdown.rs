@@ -64,7 +64,7 @@ impl Redlock {
     ///
     /// Holders learn of the request through [`cancellation_token`](crate::LeaseHandle::cancellation_token) or
     /// [`asked_to_stop`](crate::LeaseHandle::asked_to_stop). Their work is not dropped, and their leases are renewed until it ends. So
-    /// no lock becomes free while its work runs. Acquires fail as after [`shutdown`](Self::shutdown), also those of that work.
+    /// no lock becomes free while its work runs. Acquires fail as after [`shutdown_within`](Self::shutdown_within), also those of that work.
     ///
     /// That also holds for blocking work that owns a [`Lease`](crate::Lease) and outlasts `limit` and the runtime: a thread of the
     /// client then renews the lease, and releases it. If the nodes admit no new connection, the lease is lost at its deadline.
@@ -159,26 +159,21 @@ impl Redlock {
     }
 
     /// Refuses new locks, ends running acquires with [`AcquireError::ShutDown`](crate::AcquireError::ShutDown), and waits until
-    /// leftover keys are gone from the nodes. Call it before the runtime ends, because the background deletions stop with the runtime.
+    /// leftover keys are gone from the nodes, for `limit` at most. Unlike [`drain`](Self::drain), it asks no holder to stop. Call
+    /// it before the runtime ends, because the background deletions stop with the runtime.
+    ///
+    /// Returns whether all leftover keys are gone. Any others expire within their TTL, so `false` needs no action.
     ///
     /// Acquires end even if their futures are kept and not polled. Dropped leases, lost attempts and cancelled calls leave keys, which
-    /// are deleted or expire. The wait is at most the longest TTL in use, plus five request timeouts and two seconds. A single node
-    /// that is down can cause that whole wait, so end a program with [`drain`](Self::drain), which needs only a quorum.
+    /// are deleted or expire. Whatever the limit, the wait is at most the longest TTL in use, plus five request timeouts and two
+    /// seconds. A single node that is down can cause that whole wait, whereas `drain` needs only a quorum.
     ///
     /// Leases get a quarter of a second to end, which covers those of aborted tasks. The others stay held, and a warning names them.
-    /// [`drain`](Self::drain) waits for all leases.
+    /// They are no leftovers.
     ///
     /// # Cancel safety
     /// Cancel safe; the deletions go on.
-    pub async fn shutdown(&self) {
-        cooperative(self.shut_down(ABORT_DELAY)).boxed().await;
-    }
-
-    /// Shuts down as [`shutdown`](Self::shutdown) does, but waits for `limit` at most. Returns whether all leftover keys are gone.
-    /// Any others expire within their TTL, so `false` needs no action. A lease that is still held is no leftover.
-    ///
-    /// # Cancel safety
-    /// Cancel safe; the deletions go on.
+    #[doc(alias = "shutdown")]
     pub async fn shutdown_within(&self, limit: Duration) -> bool {
         let shutdown = self.shut_down(ABORT_DELAY.min(limit / 2));
         let in_time = timeout(&self.inner.context.runtime, limit.min(LONGEST_LIMIT), shutdown);

@@ -12,7 +12,7 @@ use crate::sys::running_calls::End;
 /// A lock was not acquired.
 ///
 /// Keys that the attempts may have left on nodes are deleted in the background, until the nodes confirm or the TTL has passed.
-/// [`Redlock::shutdown`](crate::Redlock::shutdown) waits for that.
+/// [`Redlock::shutdown_within`](crate::Redlock::shutdown_within) waits for that.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AcquireError {
@@ -131,7 +131,7 @@ pub enum AcquireError {
         /// The requested resource.
         resource: Arc<str>,
     },
-    /// [`Redlock::shutdown`](crate::Redlock::shutdown) was called.
+    /// [`Redlock::shutdown_within`](crate::Redlock::shutdown_within) was called.
     #[error("this Redlock was shut down and takes no more locks: connect a new one")]
     ShutDown,
     /// The tokio runtime that the client was connected on has ended.

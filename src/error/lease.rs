@@ -270,7 +270,7 @@ impl fmt::Display for LossReason {
             LossReason::AskedToStop => f.write_str("an operator asked its holder to stop"),
             LossReason::RuntimeEnded => f.write_str("the runtime has ended before it could start a thread for the work"),
             LossReason::Released => f.write_str(
-                "this client has released it, or has dropped a lease with the same handle (detach keeps a lock held)",
+                "this client has released it, or has dropped a lease with the same handle (try_detach keeps a lock held)",
             ),
             LossReason::Stalled => f.write_str("the work or the client's runtime was stalled for the longest time allowed (max_stall)"),
             LossReason::MaxHold => f.write_str("it was held for the longest time allowed (max_hold)"),

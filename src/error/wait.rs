@@ -35,7 +35,7 @@ pub enum WaitError {
         /// The nodes without a usable answer, each with its fault.
         faults: Vec<(Arc<str>, Fault)>,
     },
-    /// The client was [shut down](crate::Redlock::shutdown), or the runtime that it was connected on has ended.
+    /// The client was [shut down](crate::Redlock::shutdown_within), or the runtime that it was connected on has ended.
     #[error("this Redlock was shut down, or its tokio runtime has ended: connect a new one")]
     ShutDown,
     /// This client gets more calls than it can pass to its nodes, and the time ran out before the lock could be read.

@@ -91,7 +91,6 @@ pin_depths! {
     Depth19: redlock.ready(),
     Depth15: redlock.ready_within(any()),
     Depth15: redlock.drain(any()),
-    Depth15: redlock.shutdown(),
     Depth31: redlock.shutdown_within(any()),
     Depth15: redlock.check_new(),
     Depth15: redlock.declare_new(),

@@ -258,7 +258,7 @@ fn leader_campaigns_after_loss_until_shutdown() {
         assert!(matches!(candidate.join().unwrap(), Err(AcquireError::ShutDown)));
     });
     assert_eq!(leadership.resign(), Ok(ReleaseOutcome::Released));
-    assert_eq!(redlock.shutdown(), Ok(()));
+    assert_eq!(redlock.shutdown_within(Duration::MAX), Ok(true));
 }
 
 /// A subscriber has thread-local values, too, and panics once they are destroyed.

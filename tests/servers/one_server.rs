@@ -204,6 +204,6 @@ async fn eviction_warning_is_logged_once_unless_accepted() {
             "{}",
             log.text()
         );
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     }
 }

@@ -84,9 +84,14 @@ async fn different_partition_count_is_always_rejected() {
         .connect()
         .await
         .unwrap()
-        .shutdown()
+        .shutdown_within(Duration::MAX)
         .await;
-    client(&cluster, 4).connect().await.unwrap().shutdown().await;
+    client(&cluster, 4)
+        .connect()
+        .await
+        .unwrap()
+        .shutdown_within(Duration::MAX)
+        .await;
     for is_down in [false, true] {
         if is_down {
             cluster.0.nodes()[0].kill().await.unwrap();
@@ -333,7 +338,8 @@ async fn other_partitions_connect_on_first_use() {
             .acquire()
             .await
             .unwrap()
-            .detach()
+            .try_detach()
+            .unwrap()
             .unwrap()
     });
     let detached = join_all(detached).await;
@@ -366,7 +372,7 @@ async fn other_partitions_connect_on_first_use() {
     );
     assert_eq!(one.partitions().len(), 7);
     assert!(one.attach(&detached[1]).await.unwrap().is_held());
-    one.shutdown().await;
+    one.shutdown_within(Duration::MAX).await;
     assert!(matches!(
         one.lock(name(0)).acquire().await,
         Err(AcquireError::ShutDown)
@@ -456,7 +462,7 @@ async fn new_partition_count_waits_out_guard() {
         operator.declare_new().await.is_ok()
     })
     .await;
-    operator.shutdown().await;
+    operator.shutdown_within(Duration::MAX).await;
     for (home, server) in cluster.0.nodes().iter().enumerate() {
         tell(server, &["SET", &count_key(home), "1 6"]).await;
     }
@@ -498,12 +504,12 @@ async fn ttl_is_limited_by_own_partition_window() {
             .is_ok()
     })
     .await;
-    operator.shutdown().await;
+    operator.shutdown_within(Duration::MAX).await;
     let later = builder().for_resources([&names[0]]).connect().await.unwrap();
     let lease = later.lock(&names[1]).ttl(hour).acquire().await.unwrap();
     assert_eq!(lease.ttl(), hour);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
-    later.shutdown().await;
+    later.shutdown_within(Duration::MAX).await;
     drop((operator, later));
     for (server, (_, tag)) in cluster.0.nodes().iter().zip(slots_of(1, 2)) {
         tell(server, &["DEL", &format!("quorlock:{tag}#set#views")]).await;
@@ -524,7 +530,12 @@ async fn ttl_is_limited_by_own_partition_window() {
 #[tokio::test]
 async fn observer_works_while_two_metadata_slots_hang() {
     let cluster = Cluster::start(6, 0).await;
-    client(&cluster, 2).connect().await.unwrap().shutdown().await;
+    client(&cluster, 2)
+        .connect()
+        .await
+        .unwrap()
+        .shutdown_within(Duration::MAX)
+        .await;
     // The first partition is on the other shards.
     [1, 3]
         .iter()

@@ -57,7 +57,7 @@ async fn assert_nothing_stops(url: &str, lease: Lease) {
     assert!(matches!(refused, Err(AcquireError::Held { .. })), "{refused:?}");
     eventually("the lease is renewed", async || lease.extend().await.is_ok()).await;
     let token = lease.fencing_token();
-    let attached = new.attach(&lease.detach().unwrap()).await.unwrap();
+    let attached = new.attach(&lease.try_detach().unwrap().unwrap()).await.unwrap();
     assert_eq!(attached.release().await, ReleaseOutcome::Released);
     let next = new.lock("job").within(PATIENCE).acquire().await.unwrap();
     assert!(next.fencing_token() > token);
@@ -119,8 +119,8 @@ async fn a_release_follows_its_slots_to_the_new_master() {
 async fn slow_credentials_do_not_defeat_the_proof() {
     let group = Group::start(2).await;
     let (first, lease) = holder(&group, &group.url(), "job").await;
-    let detached = lease.detach().unwrap();
-    first.shutdown().await;
+    let detached = lease.try_detach().unwrap().unwrap();
+    first.shutdown_within(Duration::MAX).await;
     group.planned_fail_over(0).await;
     let slow = CredentialsProvider::from_fn(|| async {
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -224,7 +224,7 @@ async fn an_epoch_that_no_other_shard_has_is_no_proof() {
     let (slot, tag) = common::cluster::SLOTS[0];
     let redlock = connect(&cluster.url()).await;
     has_master_record(&cluster.0.nodes()[0], tag).await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     for slot in [common::cluster::SLOTS[1].0, common::cluster::SLOTS[1].0, slot] {
         cluster.planned_fail_over(slot).await;
     }

@@ -49,7 +49,7 @@ async fn options_needing_uncapped_ttl_are_rejected() {
     }
 
     // A refused lease is not renewed, and not released either.
-    assert!(request.clone().forever().await.unwrap().detach().is_none());
+    assert!(request.clone().forever().await.unwrap().try_detach().is_err());
     sleep(WINDOW - Duration::from_secs(1)).await;
     assert!(mock.is_held("a"));
     assert!(request.min_hold(WINDOW).await.is_ok());
@@ -97,7 +97,7 @@ async fn single_attempt_and_wait_for_a_rival_do_not_blame_the_queue() {
     );
     let waited = redlock.lock("b").await.unwrap_err().to_string();
     assert!(waited.starts_with(r#""b" is already held"#), "{waited}");
-    let _detached = redlock.lock("c").await.unwrap().detach();
+    let _detached = redlock.lock("c").await.unwrap().try_detach().unwrap();
     sleep(Duration::from_millis(1)).await;
     for request in [redlock.lock("a").within(Duration::ZERO), redlock.lock("c")] {
         let text = request.await.unwrap_err().to_string();

@@ -323,7 +323,14 @@ fn owner_token_shows_its_value_only_in_display() {
 async fn the_table_rejects_an_unissued_token_and_stays_unchanged() {
     let mock = seeded_mock();
     let redlock = mock.connect().await.unwrap();
-    let detached = redlock.lock("job").acquire().await.unwrap().detach().unwrap();
+    let detached = redlock
+        .lock("job")
+        .acquire()
+        .await
+        .unwrap()
+        .try_detach()
+        .unwrap()
+        .unwrap();
     let issued = detached.fencing_token().unwrap().get();
     // A repair would raise this node's counter to the token.
     assert_eq!(

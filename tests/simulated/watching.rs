@@ -142,7 +142,7 @@ async fn shutdown_ends_a_watcher() {
     let mock = seeded_mock();
     let (redlock, _rival) = (mock.connect().await.unwrap(), mock.hold("job"));
     let watcher = watch(&redlock).await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert!(matches!(watcher.await.unwrap(), Err(WaitError::ShutDown)));
 }
 
@@ -200,7 +200,7 @@ async fn watcher_finds_an_unannounced_release() {
     let mock = seeded_mock();
     let builder = mock.builder().guard_window(3_600 * SECOND);
     let redlock = builder.ttl(3_600 * SECOND).connect().await.unwrap();
-    let _handle = redlock.lock("job").await.unwrap().detach().unwrap();
+    let _handle = redlock.lock("job").await.unwrap().try_detach().unwrap().unwrap();
     let (watcher, began) = (watch(&redlock).await, Instant::now());
     for node in mock.nodes() {
         node.command(&[b"DEL", b"quorlock:job"]);
@@ -216,7 +216,7 @@ async fn note_of_a_detached_lease_has_the_latest_ttl() {
     let scope = redlock.scope();
     let lease = scope.lock("job").ttl(SECOND).note("job 7").await.unwrap();
     drop(scope.lock("job").ttl(30 * SECOND).await.unwrap());
-    lease.detach().unwrap();
+    lease.try_detach().unwrap().unwrap();
     sleep(20 * SECOND).await;
     assert_eq!(
         redlock.inspect("job").await.unwrap().note.as_deref(),

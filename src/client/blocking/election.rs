@@ -32,7 +32,7 @@ impl Election {
         head_start(time: Duration),
     ];
 
-    /// Blocks until this candidate leads, however long that takes. [`shutdown`](super::Redlock::shutdown) on another thread ends the wait.
+    /// Blocks until this candidate leads, however long that takes. [`shutdown_within`](super::Redlock::shutdown_within) on another thread ends the wait.
     ///
     /// # Errors
     /// As [`crate::Election::campaign`], and [`ConfigError::InAsyncCode`].

@@ -145,18 +145,11 @@ impl Redlock {
 
 /// # Shutting down
 impl Redlock {
-    /// Refuses new locks, ends the waits of other threads, and waits until leftover keys are gone: see [`crate::Redlock::shutdown`].
+    /// Refuses new locks, ends the waits of other threads, and waits for `limit` at most until leftover keys are gone: see
+    /// [`crate::Redlock::shutdown_within`].
     ///
     /// # Errors
     /// [`ConfigError::InAsyncCode`] within a task. Nothing is shut down then.
-    pub fn shutdown(&self) -> Result<(), ConfigError> {
-        wait(self.0.redlock.shutdown())
-    }
-
-    /// Shuts down, but waits for `limit` at most: see [`crate::Redlock::shutdown_within`].
-    ///
-    /// # Errors
-    /// As [`shutdown`](Self::shutdown).
     pub fn shutdown_within(&self, limit: Duration) -> Result<bool, ConfigError> {
         wait(self.0.redlock.shutdown_within(limit))
     }
@@ -164,7 +157,7 @@ impl Redlock {
     /// Shuts down, asks the holders on other threads to stop, and waits for their releases: see [`crate::Redlock::drain`].
     ///
     /// # Errors
-    /// The outer error is that of [`shutdown`](Self::shutdown). The inner one names the leases that remain at the limit.
+    /// The outer error is that of [`shutdown_within`](Self::shutdown_within). The inner one names the leases that remain at the limit.
     pub fn drain(&self, limit: Duration) -> Result<Result<(), NotDrained>, ConfigError> {
         wait(self.0.redlock.drain(limit))
     }

@@ -83,6 +83,6 @@ impl Drop for Successor {
     fn drop(&mut self) {
         let client = self.0.clone();
         let runtime = &self.0.inner.context.runtime;
-        runtime.stop_after(async move { client.shutdown().await });
+        runtime.stop_after(async move { client.shutdown_within(Duration::MAX).await });
     }
 }

@@ -16,7 +16,7 @@ impl<R> LockRequest<R> {
     /// A TTL beyond the [`guard_window`](crate::RedlockBuilder::guard_window) is shortened to that window, with one
     /// warning in the log. The watchdog still renews the lease for as long as the work takes. Anything that would rely
     /// on the longer TTL is rejected: [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the
-    /// window, and [`detach`](crate::Lease::detach).
+    /// window, and [`try_detach`](crate::Lease::try_detach).
     ///
     /// The renewals go on while the runtime is blocked: see [blocking work](crate::docs::library#blocking-work).
     #[doc(alias("expiry", "lease_time"))]
@@ -106,7 +106,7 @@ impl<R> LockRequest<R> {
     /// released or dropped. Off by default; at most the TTL.
     ///
     /// Use it for a scheduled job that is shorter than the difference between the hosts' clocks. The process may exit: the nodes let the
-    /// lock expire. A [detached](crate::Lease::detach) lease keeps its minimum hold.
+    /// lock expire. A [detached](crate::Lease::try_detach) lease keeps its minimum hold.
     pub fn min_hold(mut self, least: Duration) -> Self {
         self.options.min_hold = least;
         self

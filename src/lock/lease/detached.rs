@@ -24,7 +24,7 @@ const ENCODED_PREFIX: &str = "v4:";
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
-/// A lease that was [detached](crate::Lease::detach): its lock stays held until its TTL is over. Any process may
+/// A lease that was [detached](crate::Lease::try_detach): its lock stays held until its TTL is over. Any process may
 /// [attach it](crate::Redlock::attach), or [release](crate::Redlock::release_detached) it.
 ///
 /// `Display` writes the handle as text that ends with the lock's name, and `FromStr` parses it:

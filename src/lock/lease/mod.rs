@@ -60,7 +60,6 @@ use crate::options::{ConfigError, LockOptions, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
 use crate::sys::coop::cooperative;
-use crate::sys::log;
 pub use detached::{DetachedLease, NotAHandle};
 use owned::Ownership;
 use renew::{lengthen, renew};
@@ -188,22 +187,11 @@ impl Lease {
     /// For locks that outlive a process, such as the steps of a script. If no process attaches it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     ///
-    /// If the [guard window](crate::docs::glossary) has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier
-    /// than the caller expects. The result is then `None`, with an error in the log, and the lock is left to expire.
-    /// [`try_detach`](Self::try_detach) returns that error.
-    pub fn detach(self) -> Option<DetachedLease> {
-        let resource = self.shared().resource.clone();
-        self.try_detach().unwrap_or_else(|error| {
-            log::error!(target: LOG_TARGET, resource = &*resource, "lease not detached; its lock is left to expire: {error}");
-            None
-        })
-    }
-
-    /// Detaches the lease as [`detach`](Self::detach) does.
-    ///
     /// # Errors
-    /// [`ConfigError::ShortenedTtl`] if the [guard window](crate::docs::glossary) has shortened the TTL.
-    /// The lock is left to expire.
+    /// [`ConfigError::ShortenedTtl`] if the [guard window](crate::docs::glossary) has
+    /// [shortened the TTL](crate::LockRequest::ttl), so that the lock would end earlier than the caller expects. The lock is
+    /// left to expire.
+    #[doc(alias = "detach")]
     pub fn try_detach(self) -> Result<Option<DetachedLease>, ConfigError> {
         let settings = self.shared().settings();
         // The keys stay even if the check below fails, because the caller's work may be under way.
@@ -440,7 +428,7 @@ impl LeaseHandle {
     ///
     /// The call never shortens a lease: with a valid TTL that is shorter than the lease's, it does the same as [`extend`](Self::extend).
     /// Later extensions and renewals use the longer TTL, also if this call has found no quorum or was cancelled. So a holder that crashes blocks
-    /// the lock for that long. [`ttl`](Self::ttl) and a [detached](Lease::detach) lease get the longer TTL once a quorum has confirmed it.
+    /// the lock for that long. [`ttl`](Self::ttl) and a [detached](Lease::try_detach) lease get the longer TTL once a quorum has confirmed it.
     /// Until then, requests keep the timeout of the old TTL. A [`node_budget`](crate::LockRequest::node_budget) always stays.
     /// If the lease has a [note](crate::LockRequest::note), a longer TTL takes one more round trip, to store the note for that TTL.
     ///

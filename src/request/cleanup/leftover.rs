@@ -17,7 +17,7 @@ use crate::sys::metrics::GaugeGuard;
 /// The shortest timeout of a background deletion. It is generous, because no caller waits for the reply.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Tokens that make `shutdown` and `drain` wait until they are dropped.
+/// Tokens that make `shutdown_within` and `drain` wait until they are dropped.
 pub(crate) type Unfinished = SmallVec<TaskTrackerToken, 2>;
 
 /// One key to delete on one node. Until this value is dropped, the key counts as a leftover in its `KeyMachine` and in the metrics.

@@ -125,7 +125,7 @@ async fn client_costs(urls: &[String], node: &TestNode) -> Vec<Cost> {
     let before = common::heartbeats(node).await;
     let idle = bytes_written(node, sleep(Duration::from_secs(12))).await;
     let heartbeat = idle / (common::heartbeats(node).await - before);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     vec![
         constant("bytes for a lock", lock),
         constant("bytes for a mark", mark),

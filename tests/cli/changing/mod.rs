@@ -113,7 +113,7 @@ async fn change_takes_floor_from_cells() {
     let job = client.lock("job").acquire().await.unwrap();
     let now = job.fencing_token().unwrap().get();
     let _ = job.release().await;
-    client.shutdown().await;
+    client.shutdown_within(Duration::MAX).await;
     let ahead = now + 3_600_000_000;
     common::cells::set(&testbed.nodes()[0], "ahead", ahead).await;
     common::cells::set(&testbed.nodes()[0], "absurd", 2 * now).await;

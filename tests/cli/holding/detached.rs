@@ -151,7 +151,11 @@ async fn extended_lock_survives_rolling_restart() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let redlock = common::connect(&testbed).await;
-    let handle = common::acquire_on_all(&redlock, "job").await.detach().unwrap();
+    let handle = common::acquire_on_all(&redlock, "job")
+        .await
+        .try_detach()
+        .unwrap()
+        .unwrap();
     for node in testbed.nodes() {
         eventually("the node has the key", async || common::keys(node).await == 1).await;
     }
@@ -262,8 +266,11 @@ async fn release_during_change_needs_both_lists() {
         .guard_window(Duration::from_secs(20));
     let follower = follower.connect().await.unwrap();
     let take = async |name| follower.lock(name).within(PATIENCE).acquire().await.unwrap();
-    let (lease, detached) = (take("held").await, take("detached").await.detach().unwrap());
-    let broken = take("broken").await.detach().unwrap();
+    let (lease, detached) = (
+        take("held").await,
+        take("detached").await.try_detach().unwrap().unwrap(),
+    );
+    let broken = take("broken").await.try_detach().unwrap().unwrap();
     ends(
         old,
         &format!("break broken --owner {}", broken.owner().value()),
@@ -288,7 +295,9 @@ async fn handle_has_no_control_characters() {
     let testbed = one_node().await;
     let urls = testbed.urls();
     let redlock = common::connect(&testbed).await;
-    let detach = async |request: quorlock::LockRequest| request.await.unwrap().detach().unwrap().to_string();
+    let detach = async |request: quorlock::LockRequest| {
+        request.await.unwrap().try_detach().unwrap().unwrap().to_string()
+    };
     // Only the library takes a lock whose name has a control character.
     for (handle, name, written) in [
         (
@@ -361,7 +370,7 @@ async fn a_handle_may_be_followed_by_a_line_end() {
             .unwrap();
         let line = format!(
             "{}{line_end}",
-            redlock.lock(name).await.unwrap().detach().unwrap()
+            redlock.lock(name).await.unwrap().try_detach().unwrap().unwrap()
         );
         assert_eq!(json(&urls, &["extend", &line]).await["resource"], name);
         let released = json(&urls, &["release", &line]).await;

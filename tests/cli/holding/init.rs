@@ -40,7 +40,11 @@ async fn init_detects_anonymous_holder_after_flush() {
 async fn init_detects_client_with_detached_lease() {
     let testbed = one_node().await;
     let redlock = client(&testbed).connect().await.unwrap();
-    let _handle = acquire_on_all(&redlock, "job").await.detach().unwrap();
+    let _handle = acquire_on_all(&redlock, "job")
+        .await
+        .try_detach()
+        .unwrap()
+        .unwrap();
     on_all(&testbed, &["FLUSHALL"]).await;
     let (code, said) = init(&testbed).await;
     assert!(

@@ -282,7 +282,7 @@ async fn clock_a_period_ahead_uses_up_neither_period_nor_attempt() {
         "a later period is named on purpose"
     );
     drop(lease);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
 
     shift(&testbed.nodes()[0], 0);
     for job in &jobs {

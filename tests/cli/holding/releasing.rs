@@ -164,7 +164,9 @@ async fn release_of_a_handle_with_a_line_end_outlasts_an_outage() {
         .ttl(std::time::Duration::from_secs(600))
         .await
         .unwrap();
-    let handle = format!("{}\n", lease.detach().unwrap()).parse().unwrap();
+    let handle = format!("{}\n", lease.try_detach().unwrap().unwrap())
+        .parse()
+        .unwrap();
     all_proxies(&testbed, Proxy::cut);
     assert_eq!(
         redlock.release_detached(&handle).await.unwrap().kind(),

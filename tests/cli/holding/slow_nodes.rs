@@ -296,7 +296,7 @@ async fn late_nodes_outvote_a_stale_permit() {
             redlock.inspect("pool").await.unwrap().keys() == 5
         })
         .await;
-        permit.detach().unwrap();
+        permit.try_detach().unwrap().unwrap();
         for node in &testbed.nodes()[1..] {
             tell(node, &["DEL", "quorlock:pool"]).await;
         }

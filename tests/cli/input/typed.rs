@@ -280,7 +280,14 @@ async fn all_commands_escape_names_for_terminal() {
     // Only the library takes a lock of this name.
     let builder = quorlock::Redlock::builder().urls(&urls).name(name);
     let redlock = builder.connect_timeout(common::PATIENCE).connect().await.unwrap();
-    let handle = &*redlock.lock(name).await.unwrap().detach().unwrap().to_string();
+    let handle = &*redlock
+        .lock(name)
+        .await
+        .unwrap()
+        .try_detach()
+        .unwrap()
+        .unwrap()
+        .to_string();
     assert!(handle.ends_with(":a%1B[2J%C2%9B%E2%80%AE%0Aforged"), "{handle:?}");
     assert_eq!(json(&urls, &["show", name]).await["resource"], name);
     let mut holder = crate::support::Running::start(with(

@@ -1,5 +1,7 @@
 //! Reports beside nodes that may have any key, and beside stale keys (H10).
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use quorlock::testbed::{Data, TestNode, Testbed};
 use quorlock::{LockStatus, Redlock};
@@ -33,7 +35,7 @@ async fn acquire(testbed: &Testbed, kind: Kind, name: &str) -> String {
             .all(|value| value.contains(&lease.owner().to_string()))
     })
     .await;
-    lease.detach().unwrap().to_string()
+    lease.try_detach().unwrap().unwrap().to_string()
 }
 
 /// Returns the exit code and the document of `show`.
@@ -354,9 +356,13 @@ async fn an_emptied_node_of_a_pinned_set_is_no_witness_against_a_lease() {
     let builder = Redlock::builder().urls(&urls).connect_timeout(common::PATIENCE);
     let redlock = builder.own_thread(true).connect().await.unwrap();
     for name in ["job", "held"] {
-        common::acquire_on_all(&redlock, name).await.detach().unwrap();
+        common::acquire_on_all(&redlock, name)
+            .await
+            .try_detach()
+            .unwrap()
+            .unwrap();
     }
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     delete_on(&nodes[2], "job").await;
     restart_empty(&nodes[0]).await;
 

@@ -91,7 +91,7 @@ async fn acquire_on_all_nodes(testbed: &Testbed) -> String {
     let redlock = builder.connect_grace(PATIENCE).connect().await.unwrap();
     let lease = redlock.lock("job").await.unwrap();
     spread(testbed, "job").await;
-    lease.detach().unwrap().to_string()
+    lease.try_detach().unwrap().unwrap().to_string()
 }
 
 async fn assert_script_works(testbed: Testbed, call: &str) {

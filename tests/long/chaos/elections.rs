@@ -80,7 +80,7 @@ impl Observers {
 
     /// Asserts that the observed terms rise, and that each belongs to a real leader. How many they see depends on the machine's speed.
     pub(crate) async fn check(self, history: &Client, killed_tasks: usize) {
-        self.redlock.shutdown().await;
+        self.redlock.shutdown_within(Duration::MAX).await;
         let seen = timeout(PATIENCE, self.terms.join_all()).await.unwrap();
         assert!(seen.iter().all(|terms| !terms.is_empty()));
         let seen: BTreeSet<_> = seen.into_iter().flatten().collect();

@@ -63,7 +63,7 @@ pub(crate) async fn work(task: Task) -> ExitCode {
     while let Some(ended) = tasks.join_next().await {
         ended.unwrap();
     }
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     crate::chaos::counters::write_down(&counters, &task).await;
     ExitCode::SUCCESS
 }

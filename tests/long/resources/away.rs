@@ -54,7 +54,7 @@ pub(crate) async fn leftovers(leases: usize) {
     );
 
     away.resume().unwrap();
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     let left = locks(away).await;
     println!("cleaned up: {left} were left to their TTL");
     drop(redlock);

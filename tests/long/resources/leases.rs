@@ -81,7 +81,7 @@ pub(crate) async fn renewed(count: usize) {
             .iter()
             .all(|outcome| *outcome == ReleaseOutcome::Released)
     );
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     println!("released in {:.1?}", started.elapsed());
     drop(redlock);
     nothing_is_left(&testbed, &before).await;

@@ -66,7 +66,7 @@ pub(crate) async fn wait(waiters: usize, resources: usize) {
         let _ = lease.release().await;
     }
     waiting.shutdown().await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     drop(redlock);
     nothing_is_left(&testbed, &before).await;
     assert!(each <= MOST_EACH, "a waiter takes {each} bytes");

@@ -108,7 +108,7 @@ async fn waiters_move_with_their_node() {
         .await
         .unwrap();
     // A holder that stayed would follow the name, too. It would also reconnect when the waiter gives its server a new incarnation.
-    let held = held.detach().unwrap();
+    let held = held.try_detach().unwrap().unwrap();
     drop(on_b);
     eventually("the holder has left", async || connections(b).await.is_empty()).await;
     let on_a = unguarded([a.url()]).connect().await.unwrap();

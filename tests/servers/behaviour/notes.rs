@@ -121,7 +121,7 @@ async fn renewal_and_attach_restore_the_note(world: &World) {
     lease.extend().await.unwrap();
     world.spread(&notes).await;
 
-    let handle = lease.detach().unwrap();
+    let handle = lease.try_detach().unwrap().unwrap();
     world.tell::<i64>("PEXPIRE", &notes, &["100000"]).await;
     let other = world.redlock().await;
     let attached = other.attach(&handle).await.unwrap();

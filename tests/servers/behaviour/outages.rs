@@ -176,7 +176,7 @@ async fn lease_on_silent_nodes_is_lost_at_deadline(world: &World) {
     assert_eq!(lease.remaining(), Duration::ZERO);
     assert_eq!(lease.release().await, ReleaseOutcome::AlreadyGone);
     nodes.iter().for_each(|node| node.resume().unwrap());
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_eq!(world.copies(&resource).await, 0);
 }
 
@@ -197,7 +197,7 @@ async fn hung_minority_does_not_delay_short_lease(world: &World) {
         "only {released} of {count} were released in time"
     );
     hanging.iter().for_each(|node| node.resume().unwrap());
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     for node in &world.servers()[..world.live().len()] {
         assert_eq!(keys(node).await, 0);
     }
@@ -222,7 +222,7 @@ async fn without_a_quorum_a_release_is_uncertain(world: &World) {
             node.restart(Data::Keep).await.unwrap();
         }
     }
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     for node in &world.servers()[..world.live().len()] {
         assert_eq!(keys(node).await, 0);
     }

@@ -188,7 +188,7 @@ async fn a_lock_needs_no_timers_where_it_is_used(world: &World) {
             assert!(lease.extend().await.is_ok());
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
             assert_eq!(lock().run(|_| async { 7 }).await.unwrap(), 7);
-            let detached = lock().acquire().await.unwrap().detach().unwrap();
+            let detached = lock().acquire().await.unwrap().try_detach().unwrap().unwrap();
             let lease = redlock.attach(&detached).await.unwrap();
             assert_eq!(
                 redlock.inspect(&resource).await.unwrap().owner(),
@@ -209,7 +209,7 @@ async fn a_lock_needs_no_timers_where_it_is_used(world: &World) {
         let called: BoxFuture<'static, Redlock> = Box::pin(calls);
         spawn_blocking(move || drop(from.block_on(called))).await.unwrap();
     }
-    let called = spawn_blocking(move || From::NoRuntime.block_on(redlock.shutdown()));
+    let called = spawn_blocking(move || From::NoRuntime.block_on(redlock.shutdown_within(Duration::MAX)));
     called.await.unwrap();
     assert_eq!(PANICS.load(Relaxed), 0);
 }
@@ -246,7 +246,7 @@ async fn calls_fail_after_runtime_ends(world: &World) {
                 // A timer works, too.
                 let lead = lost.remaining().saturating_sub(Duration::from_millis(300));
                 lost.expiring(lead).await;
-                redlock.shutdown().await;
+                redlock.shutdown_within(Duration::MAX).await;
             });
         };
         spawn_blocking(calls).await.unwrap();

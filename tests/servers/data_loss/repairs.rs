@@ -86,6 +86,6 @@ async fn lease_lost_by_quorum_is_not_revived() {
     let lost = lease.lost().await;
     assert!(matches!(lost.reason, LossReason::Gone(_)), "{lost}");
     drop(lease);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_eq!(holding(&testbed).await, 0);
 }

@@ -112,7 +112,7 @@ async fn many_resources_locked_once_leave_no_key_and_no_memory() {
         }
     }
     drop(done);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     eventually("all counters have expired", || async {
         counters(&testbed).await == 0
     })

@@ -185,7 +185,14 @@ async fn released_handle_is_not_revived_by_stale_replica() {
             .unwrap()
     };
     let (redlock, replica) = (connect().await, &group.0.nodes()[1]);
-    let first = redlock.lock("job").acquire().await.unwrap().detach().unwrap();
+    let first = redlock
+        .lock("job")
+        .acquire()
+        .await
+        .unwrap()
+        .try_detach()
+        .unwrap()
+        .unwrap();
     let owner = tell(&group.0.nodes()[0], &["GET", "quorlock:job"]).await;
     let _ = redlock.attach(&first).await.unwrap().release().await;
     // A watchdog might look after the fail-over, and find the stale key.

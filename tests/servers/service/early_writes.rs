@@ -45,7 +45,7 @@ impl Program {
                 self.redlock.lock("other").acquire(),
                 self.redlock.lock(name).acquire()
             );
-            other.unwrap().detach();
+            other.unwrap().try_detach().unwrap();
             lease.unwrap()
         })
     }

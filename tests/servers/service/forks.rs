@@ -111,7 +111,7 @@ fn a_child_that_drops_its_copies_leaves_the_locks_to_its_parent() {
             assert_eq!(several.release().await, ReleaseOutcome::Released);
             assert_eq!(leadership.resign().await, ReleaseOutcome::Released);
             assert_eq!(outer.release().await, ReleaseOutcome::Released);
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
         });
     }
 }
@@ -280,7 +280,7 @@ fn a_daemon_releases_and_drops_the_leases_that_it_acquires_after_the_fork() {
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
             redlock.lock("run").run(async |_| ()).await.unwrap();
             drop(redlock.lock("dropped").await.unwrap());
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
         },
     );
     for resource in ["released", "run", "dropped"] {

@@ -162,10 +162,15 @@ async fn renewing_and_releasing<'a>(testbed: &Testbed, redlock: &'a Redlock) -> 
         assert_eq!(released.release().await, Released),
         assert!(cancelled.release().now_or_never().is_none()),
         drop(dropped),
-        drop(redlock.attach(&attached.detach().unwrap()).await.unwrap()),
+        drop(
+            redlock
+                .attach(&attached.try_detach().unwrap().unwrap())
+                .await
+                .unwrap()
+        ),
         assert_eq!(
             redlock
-                .release_detached(&detached.detach().unwrap())
+                .release_detached(&detached.try_detach().unwrap().unwrap())
                 .await
                 .unwrap(),
             Released

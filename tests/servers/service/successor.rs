@@ -141,7 +141,14 @@ async fn a_promoted_server_renews_a_held_lease_but_attaches_no_handle() {
     let group = Group::start(2).await;
     let builder = Redlock::builder().urls([group.url()]);
     let (service, lease) = Service::holding(builder.ttl(6 * PATIENCE).guard_window(6 * PATIENCE)).await;
-    let handle = service.redlock.lock("other").await.unwrap().detach().unwrap();
+    let handle = service
+        .redlock
+        .lock("other")
+        .await
+        .unwrap()
+        .try_detach()
+        .unwrap()
+        .unwrap();
     let replica = &group.0.nodes()[1];
     eventually("the replica has the keys", async || {
         common::keys(replica).await == 2

@@ -200,7 +200,7 @@ async fn work_for_an_occurrence_runs_once() {
 async fn no_renewal_attach_or_repair_outlasts_a_release() {
     let (testbed, redlock) = start(3).await;
     for name in rounds() {
-        let detached = redlock.lock(&name).await.unwrap().detach().unwrap();
+        let detached = redlock.lock(&name).await.unwrap().try_detach().unwrap().unwrap();
         let lease = redlock.attach(&detached).await.unwrap();
         tell(&testbed.nodes()[0], &["DEL", &format!("quorlock:{name}")]).await;
         let handle = lease.handle();
@@ -348,7 +348,7 @@ async fn release_follows_the_extension_that_an_attach_is_sending() {
 async fn release_during_attach(resource: &str) {
     let (node, redlock) = StallingNode::start(3);
     let lease = redlock.lock(resource).fencing(false).await.unwrap();
-    let detached = lease.detach().unwrap();
+    let detached = lease.try_detach().unwrap().unwrap();
     node.has_key.store(false, SeqCst);
     let client = redlock.clone();
     let handle = detached.clone();
@@ -359,7 +359,7 @@ async fn release_during_attach(resource: &str) {
         ReleaseOutcome::Released
     );
     assert!(!attach.await.is_ok_and(|lease| lease.is_held()));
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert!(!node.has_key.load(SeqCst));
 }
 

@@ -106,7 +106,7 @@ impl Forwarded {
     async fn assert_replicas_acknowledge(&self, url: &str) {
         let redlock = connect(self.node(url).acknowledged_by(1, Duration::from_secs(2))).await;
         self.assert_hands_over(&redlock).await;
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     }
 }
 

@@ -470,7 +470,10 @@ async fn a_plain_url_beside_tls_gets_the_password_only_after_an_answer() {
             waiting.await.unwrap_err();
             quorlock::cli::check_up(builder()).await.unwrap();
             assert_eq!(lease.release().await, quorlock::ReleaseOutcome::Released);
-            tokio::join!(holder.shutdown(), waiter.shutdown());
+            tokio::join!(
+                holder.shutdown_within(Duration::MAX),
+                waiter.shutdown_within(Duration::MAX)
+            );
         };
         tokio::select! {
             () = listen => {}

@@ -352,7 +352,7 @@ async fn any_user_name_and_password_can_subscribe() {
         let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
         all_listen(&testbed, 1).await;
         waiting.abort();
-        waiter.shutdown().await;
+        waiter.shutdown_within(Duration::MAX).await;
         all_listen(&testbed, 0).await;
     }
 }

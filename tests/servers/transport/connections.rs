@@ -34,7 +34,7 @@ async fn killed_node_fails_fast() {
         0,
         "an attempt was queued until the node came back"
     );
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_eq!(keys(node).await, 0);
 }
 
@@ -185,7 +185,7 @@ async fn locks_work_on_connections_killed_again_and_again() {
     }
     println!("{wanted} grants in {:?}", start.elapsed());
     for redlock in clients {
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     }
     for node in testbed.nodes() {
         assert_eq!(keys(node).await, 0);
@@ -275,7 +275,7 @@ async fn flood_into_stopped_node_is_cleaned_up() {
     eventually("the flooded connection is given up", async || !is_up(&redlock, 0)).await;
     node.resume().unwrap();
     eventually("the node is back", async || is_up(&redlock, 0)).await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_eq!(keys(node).await, 0);
     let lease = connect(&testbed).await.lock("after").try_acquire().await.unwrap();
     assert_eq!(lease.release().await, ReleaseOutcome::Released);

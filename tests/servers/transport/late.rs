@@ -121,7 +121,7 @@ async fn late_node_gets_no_plain_acquire(path: Path) {
     sleep(Duration::from_millis(200)).await;
     node.resume().unwrap();
     let _ = release.await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_eq!((grants(node).await, keys(node).await), (1, 0));
 }
 
@@ -162,7 +162,7 @@ async fn request_delayed_past_timeout_leaves_no_key(path: Path) {
         assert!(matches!(only_fault(&error), Fault::Timeout { .. }), "{error}");
         sleep(Duration::from_millis(200)).await;
         proxy.heal();
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         is_up(&redlock, 0).then_some(servers)
     })
     .await;
@@ -196,7 +196,7 @@ async fn acquire_arriving_after_delete_is_deleted_again(path: Path) {
         0,
         "the acquire arrived first, so this test shows nothing"
     );
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert!(
         grants(node).await > 0,
         "the acquire never came, so this test shows nothing"
@@ -221,7 +221,7 @@ async fn resent_acquire_is_not_sent_after_its_deletion(path: Path) {
     assert!((&mut awaited).now_or_never().is_none());
     drop(given_up);
     assert_eq!(awaited.await.unwrap().release().await, ReleaseOutcome::Released);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     // A plain `SET` needs no script, so its first copy is granted.
     assert_eq!(
         grants(node).await,
@@ -262,7 +262,7 @@ async fn hung_connection_is_replaced_without_late_effects(path: Path) {
     timeout(PATIENCE, attempts).await.unwrap();
     node.resume().unwrap();
     eventually("the node is back", async || is_up(&redlock, 0)).await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     path.assert_no_effect(node).await;
     let lease = path
         .connect(&servers)

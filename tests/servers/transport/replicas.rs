@@ -73,7 +73,7 @@ async fn superseded_master_grants_and_renews_nothing() {
         matches!(only_fault(&refused), Fault::NotReplicated { .. }),
         "{refused}"
     );
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_eq!(
         master
             .command(&["EXISTS", "quorlock:other"])

@@ -45,7 +45,7 @@ async fn late_grant_of_resumed_server_is_deleted() {
         let error = lock.node_budget(PATIENCE).try_acquire().await.unwrap_err();
         assert!(matches!(error, AcquireError::Held { .. }), "{error}");
         stopped.resume().unwrap();
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         assert_eq!(keys(stopped).await, 0);
         assert_eq!(grants(stopped).await, u64::from(fencing), "this shows nothing");
     }
@@ -132,7 +132,7 @@ async fn connection_cut_mid_attempt_resends_nothing() {
             "{error}"
         );
         proxy.heal();
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         assert_eq!(asked_for(node).await, asked, "the acquire was sent again");
         assert_eq!(keys(node).await, 0, "the key was left behind");
     }
@@ -253,7 +253,7 @@ async fn a_second_round_survives_scripts_being_flushed() {
         }
     }
     assert!(raised > rounds / 4, "{raised} raises: this shows little");
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     for node in testbed.nodes() {
         assert_eq!(keys(node).await, 0);
     }

@@ -131,7 +131,15 @@ async fn assert_promotion_gives_no_second_holder(restart: Restart) {
     })
     .await;
 
-    drop(redlock.lock("moved").within(PATIENCE).await.unwrap().detach());
+    drop(
+        redlock
+            .lock("moved")
+            .within(PATIENCE)
+            .await
+            .unwrap()
+            .try_detach()
+            .unwrap(),
+    );
     let exists = tell(&deployment.testbed.nodes()[1], &["EXISTS", "quorlock:moved"]).await;
     assert_eq!(
         exists.as_int(),

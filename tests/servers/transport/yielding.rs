@@ -164,7 +164,7 @@ async fn no_loop_of_calls_starves_other_tasks() {
         ("after drain", drained.starving_calls().await),
     ];
     let shutdowns = starving! {
-        drained.redlock.shutdown(),
+        drained.redlock.shutdown_within(Duration::MAX),
         drained.redlock.shutdown_within(PATIENCE),
     };
     found.push(("shutdowns", shutdowns));

@@ -41,7 +41,7 @@ fn is_guard(fault: &Fault) -> bool {
 async fn old_image_with_live_registration_is_guarded() {
     let testbed = Testbed::start(1).await.unwrap();
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
-    let before = attempt(wide(&urls)).await.unwrap().detach().unwrap();
+    let before = attempt(wide(&urls)).await.unwrap().try_detach().unwrap().unwrap();
     back_up(node);
     put_back(node).await.unwrap();
     let redlock = wide(&urls).connect().await.unwrap();
@@ -73,7 +73,7 @@ async fn address_moved_to_inspected_server_is_guarded() {
     drop(checking);
     // With a shorter window, a heartbeat may be too old when the only attempt arrives.
     let client = || short(&[old.url()]).guard_window(3 * WINDOW);
-    attempt(client()).await.unwrap().detach().unwrap();
+    attempt(client()).await.unwrap().try_detach().unwrap().unwrap();
     old.proxy().unwrap().lead_to(new.direct_addr());
     assert_refused(attempt(client()).await, 0, is_guard);
     let later = client().connect().await.unwrap();
@@ -141,6 +141,6 @@ async fn one_node_becomes_three_while_nothing_is_held() {
         assert!(std::mem::replace(&mut last, lease.fencing_token()) < last);
         all_up(&redlock).await;
         drop(lease.release().await);
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     }
 }

@@ -159,7 +159,7 @@ impl<'a> Client<'a> {
     pub(crate) async fn end(mut self, holders: &Holders) {
         holders.forget_ended();
         if let Some(redlock) = self.redlock.take() {
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
         }
     }
 }

@@ -64,7 +64,7 @@ async fn tokens_rise_after_early_loss_of_incarnation() {
     let first = before.fencing_token().unwrap();
     assert_eq!(before.release().await, ReleaseOutcome::Released);
     join_all(testbed.nodes().iter().map(flush)).await;
-    near.shutdown().await;
+    near.shutdown_within(Duration::MAX).await;
     drop(near);
     let after = far.lock("job").within(PATIENCE).acquire().await.unwrap();
     let second = after.fencing_token().unwrap();

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::{FutureExt, join_all};
@@ -333,7 +334,7 @@ fn a_shutdown_ends_the_calls_that_wait() {
         let began = host.now();
         let (ended, ()) = tokio::join!(
             calls.map(|outcomes| (outcomes.unwrap(), host.now())),
-            redlock.shutdown()
+            redlock.shutdown_within(Duration::MAX)
         );
         assert!(ended.0.keys().eq(&["acquired", "shut_down"]), "{ended:?}");
         assert_eq!(ended.1, began);

@@ -36,7 +36,14 @@ impl Scene {
         world.settle();
         let handle = run(&mut world, [1; N], 1_000, async move |client| {
             sleep(ms(500)).await;
-            client.lock("job").ttl(ms(ttl)).await.unwrap().detach().unwrap()
+            client
+                .lock("job")
+                .ttl(ms(ttl))
+                .await
+                .unwrap()
+                .try_detach()
+                .unwrap()
+                .unwrap()
         });
         for node in without_key {
             world.nodes[*node].server.keyspace.execute(&["DEL", KEY]);
@@ -49,7 +56,11 @@ impl Scene {
         let handle = self.handle.clone();
         run(&mut self.world, latencies, 6_000, async move |client| {
             let began = tokio::time::Instant::now();
-            let outcome = match client.attach(&handle).await.map(|lease| lease.detach()) {
+            let outcome = match client
+                .attach(&handle)
+                .await
+                .map(|lease| lease.try_detach().unwrap())
+            {
                 Ok(_) => "attached",
                 Err(AttachError::Lost(_)) => "lost",
                 Err(AttachError::NoQuorum { .. }) => "no quorum",
@@ -193,7 +204,7 @@ fn cancelled_attach_renews_and_deletes_nothing() {
         let handle = scene.handle.clone();
         run(&mut scene.world, TWO_DISTANT, 3_000, async move |client| {
             if let Ok(attached) = timeout(ms(after), client.attach(&handle)).await {
-                attached.unwrap().detach().unwrap();
+                attached.unwrap().try_detach().unwrap().unwrap();
             }
         });
         assert_eq!(scene.keys_of_lease(), 3, "cancelled after {after}");

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::rc::Rc;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use futures_util::future::join;
 use quorlock::cli::RedlockExt;
@@ -37,7 +38,7 @@ pub(super) struct Turn {
 pub(super) async fn once(host: Rc<Host>, builder: RedlockBuilder, turn: Turn) {
     if let Some(redlock) = connect(&host, builder).await {
         take_turn(&host, &redlock, turn).await;
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     }
 }
 
@@ -86,7 +87,7 @@ pub(super) async fn go_on(
         host.note("detached lease extended", "");
         hold(&host, lease, Some(grant), 0, ending).await;
     }
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
 }
 
 /// Acquires a lock that no other client uses. With `must`, a failure is a violation: the restart guard should be over by then.
@@ -162,7 +163,7 @@ async fn hold(host: &Rc<Host>, lease: Lease, grant: Option<usize>, time: u64, en
         }
         Ending::Detach => {
             host.note("detached", "");
-            let detached = lease.detach().map(|handle| (grant, handle));
+            let detached = lease.try_detach().unwrap().map(|handle| (grant, handle));
             host.ledger.borrow_mut().detached.extend(detached);
         }
     }

@@ -1,6 +1,7 @@
 //! Seeds that once failed, and directed runs for failures that took thousands of seeds to find.
 
 use std::future::pending;
+use std::time::Duration;
 
 use quorlock::AcquireError;
 use tokio::time::sleep;
@@ -144,7 +145,7 @@ fn late_acquire_is_deleted_from_a_node_whose_clock_is_hardly_known() {
             // A reader always uses the script.
             let request = redlock.lock("job").shared().ttl(ms(ttl)).node_budget(ms(50));
             drop(request.try_acquire().await.unwrap());
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
             host.note("done", "");
             pending().await
         });
@@ -185,7 +186,7 @@ fn shutdown_deletes_a_plain_set_that_arrives_after_its_deletion() {
             let lease = request.try_acquire().await.unwrap();
             sleep(ms(20)).await;
             drop(lease);
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
             host.note("done", "");
             pending().await
         });

@@ -239,7 +239,7 @@ impl Holder {
                     .map(|()| "late leadership")
             }
             _ => {
-                let detached = client.lock("job").await.unwrap().detach().unwrap();
+                let detached = client.lock("job").await.unwrap().try_detach().unwrap().unwrap();
                 let lease = self.late(client.attach(&detached)).await.unwrap();
                 self.work(&[lease.handle()]).await.map(|()| "late attach")
             }

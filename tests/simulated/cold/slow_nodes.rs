@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::rc::Rc;
+use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::join_all;
@@ -226,7 +227,7 @@ fn nodes_count_while_they_answer_within_the_request_timeout() {
             let redlock = builder.connect_timeout(ms(40_000)).connect().await.unwrap();
             drop(redlock.lock("other").within(ms(20_000)).await.unwrap());
             let began = host.now();
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
             assert!(host.now() - began < 3_000, "{} ms", host.now() - began);
             host.note("new client served", "");
         });
@@ -277,7 +278,7 @@ fn distant_node_keeps_up(is_released: bool) {
         let began = host.now();
         drop(redlock.lock("after").try_acquire().await.unwrap());
         let granted = host.now();
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         measured.set(Some(granted - began));
     });
     client.routes.latencies = [1, 1, 300].map(Latency::Constant).into();
@@ -316,7 +317,7 @@ fn an_acquire_that_was_never_written_gets_no_deletion() {
                     assert_eq!(lease.release().await.kind(), "released");
                 }
             }
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
             host.note("done", "");
         });
         world.pass(CONNECTED - 1);

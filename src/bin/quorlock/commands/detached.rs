@@ -107,6 +107,13 @@ async fn check_window(redlock: &Redlock, arguments: &Acquire) -> Result<(), Fail
     )))
 }
 
+/// Returns `None` if the lease has ended.
+fn detach(lease: Lease) -> Result<Option<DetachedLease>, Failure> {
+    lease
+        .try_detach()
+        .map_err(|error| Failure::usage(error.to_string()))
+}
+
 /// Detaches the lease, and prints its handle. Releases the lock if the handle cannot be printed.
 async fn detach_and_print(
     redlock: &Redlock,
@@ -115,7 +122,7 @@ async fn detach_and_print(
     report: &Report,
 ) -> Result<End, Failure> {
     let validity = lease.remaining();
-    let Some(detached) = lease.detach() else {
+    let Some(detached) = detach(lease)? else {
         return Err(lease_lost(
             "the lease ended before its handle could be printed: try again with a longer --ttl",
         ));
@@ -271,7 +278,7 @@ async fn extend_once(redlock: &Redlock, handle: &DetachedLease) -> Result<(Detac
         other => Failure::new(exit::NO_QUORUM, other.to_string()),
     })?;
     let valid_until = Instant::now() + lease.remaining();
-    let detached = lease.detach().ok_or_else(|| lease_lost(ENDED_BEFORE_EXTENSION))?;
+    let detached = detach(lease)?.ok_or_else(|| lease_lost(ENDED_BEFORE_EXTENSION))?;
     Ok((detached, valid_until))
 }
 

@@ -333,7 +333,7 @@ pub(crate) fn warn_of_lost_keys(redlock: &Redlock, forgetful: &[(Arc<str>, Fault
 
 /// Shuts the client down, waiting up to `limit` for the nodes to delete its remaining lock keys.
 pub(crate) async fn clean_up(redlock: &Redlock, limit: Duration) {
-    if timeout(limit, redlock.shutdown()).await.is_err() {
+    if !redlock.shutdown_within(limit).await {
         tracing::debug!(
             "some nodes did not confirm the deletion of the lock's key within {limit:?}; the key will expire there at the end of its TTL"
         );

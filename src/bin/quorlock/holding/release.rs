@@ -117,7 +117,7 @@ impl<'a> Releaser<'a> {
 
     /// Waits until all nodes have confirmed the release. Only this shows the release of a key that stays for its minimum hold.
     async fn until_all_confirm(&self, resource: &str) {
-        self.redlock.shutdown().await;
+        self.redlock.shutdown_within(Duration::MAX).await;
         // The retries also end if the nodes refuse this client for good. No quorum then answers an inspection.
         let inspection = self.redlock.inspect(resource).await;
         if !inspection.is_ok_and(|lock| !lock.lacks_answers()) {

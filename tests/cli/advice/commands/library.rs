@@ -18,7 +18,7 @@ use crate::{behind_proxies, one_node};
 async fn new_lease_or_client_replaces_an_ended_one() {
     let testbed = one_node().await;
     let redlock = connect(&testbed).await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     advises(redlock.lock("x").await, "connect a new one");
     let redlock = connect(&testbed).await;
 
@@ -35,7 +35,7 @@ async fn new_lease_or_client_replaces_an_ended_one() {
     lease.extend().await.unwrap();
     gate.admit(lease.fencing_token().unwrap()).unwrap();
 
-    let detached = lease.detach().unwrap();
+    let detached = lease.try_detach().unwrap().unwrap();
     let observer = unguarded(testbed.urls()).observe().connect().await.unwrap();
     advises(observer.attach(&detached).await, "without observe()");
     assert!(redlock.attach(&detached).await.unwrap().is_held());
@@ -85,7 +85,11 @@ async fn longer_max_hold_covers_a_slow_grant() {
         .connect()
         .await
         .unwrap();
-    common::acquire_on_all(&redlock, "first").await.detach().unwrap();
+    common::acquire_on_all(&redlock, "first")
+        .await
+        .try_detach()
+        .unwrap()
+        .unwrap();
     testbed.nodes()[0]
         .proxy()
         .unwrap()

@@ -1,5 +1,7 @@
 //! Advice about URLs. A row of a table is `wrong URL | words of the advice | the URL that follows it`.
 
+use std::time::Duration;
+
 use quorlock::cli::split_urls;
 use quorlock::testbed::Testbed;
 use quorlock::{NodeConfig, Redlock, ReleaseOutcome};
@@ -27,7 +29,7 @@ async fn follow(table: &str, places: &[(&str, &str)]) {
         let redlock = connect(&fill(right)).await.expect(row);
         let lease = redlock.lock("job").acquire().await.expect(row);
         assert_eq!(lease.release().await, ReleaseOutcome::Released, "{row}");
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     }
 }
 

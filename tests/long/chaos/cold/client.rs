@@ -108,7 +108,7 @@ impl Client {
             self.did(ALL_VOTE).await;
         }
         // A short job does not wait for deletions on a node that hangs.
-        let _ = timeout(MOMENT, self.redlock.shutdown()).await;
+        let _ = timeout(MOMENT, self.redlock.shutdown_within(Duration::MAX)).await;
     }
 
     async fn did(&self, deed: &str) {
@@ -162,7 +162,7 @@ impl Client {
     }
 
     async fn detach(&self, lease: Lease, number: i64, deed: &str) {
-        if let Some(detached) = lease.detach() {
+        if let Some(detached) = lease.try_detach().unwrap() {
             self.journal.hand_over(number, &detached).await;
             self.did(deed).await;
         }

@@ -44,7 +44,14 @@ async fn measure(name: &str, url: &str, event: impl Future) -> Effect {
     });
     let observing = async {
         sleep(APART).await;
-        let detached = holder.lock("detached").acquire().await.unwrap().detach().unwrap();
+        let detached = holder
+            .lock("detached")
+            .acquire()
+            .await
+            .unwrap()
+            .try_detach()
+            .unwrap()
+            .unwrap();
         event.await;
         sleep(AFTERWARDS).await;
         let attaches = connect().await.attach(&detached).await.is_ok();

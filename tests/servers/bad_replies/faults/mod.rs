@@ -151,7 +151,7 @@ async fn malformed_replies_map_to_correct_faults() {
         let forgiven = format!("counts again after {}", said.escape_ascii());
         let lock = async || redlock.lock(&*resource).try_acquire().await;
         eventually(&forgiven, async || lock().await.is_ok()).await;
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         (!fits(&fault)).then(|| format!("{} is {fault:?}", said.escape_ascii()))
     });
     let wrong: Vec<String> = join_all(judged).await.into_iter().flatten().collect();
@@ -226,7 +226,7 @@ async fn clock_a_century_ahead_does_not_block_resource() {
     let redlock = route::scripted(unguarded(urls)).connect().await.unwrap();
     // Nothing that the two agree on.
     redlock.lock("r").try_acquire().await.unwrap_err();
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
 
     testbed.nodes()[2].restart(Data::Wipe).await.unwrap();
     testbed.nodes()[0].kill().await.unwrap();

@@ -1,6 +1,7 @@
 //! Resource names and key prefixes: any text is used literally, or refused with the right error.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorlock::simulation::Node;
 use quorlock::{AcquireError, ConfigError, ConnectError, MAX_PREFIX_BYTES, MAX_RESOURCE_BYTES, Redlock};
@@ -38,7 +39,7 @@ async fn check(prefix: &str, resource: &str) {
             assert!(!resource.is_empty() && resource.len() <= MAX_RESOURCE_BYTES && !reserved);
             assert_eq!(lease.resource(), resource);
             let _ = lease.release().await;
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
             assert!(node.asked().iter().all(|request| *request.key == key));
             return;
         }

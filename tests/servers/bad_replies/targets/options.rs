@@ -165,7 +165,7 @@ async fn check(settings: &Settings) {
     let _ = lease.extend().await;
     assert!(lease.remaining() <= most, "{settings:?}");
     let _ = lease.release().await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
 }
 
 fn with<T, U>(to: T, value: Option<U>, set: impl FnOnce(T, U) -> T) -> T {

@@ -265,7 +265,7 @@ async fn used(
     }
     let _ = format!("{:?}", redlock.nodes());
     if clean || !honest_quorum {
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     }
     token
 }

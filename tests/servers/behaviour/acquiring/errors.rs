@@ -52,7 +52,7 @@ const TTL: Duration = Duration::from_secs(3_600);
 /// are not checked, because the clean-up asks these until the TTL has passed.
 async fn nothing_is_left(redlock: &Redlock, world: &World) {
     if world.all_live() {
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     }
 }
 
@@ -98,7 +98,7 @@ async fn hash_with_expiry_counts_as_held() {
         (inspection.status, inspection.leaks(false)),
         (LockStatus::Held, vec![])
     );
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_eq!(node.command(&["HLEN", key]).await.unwrap().as_int(), Some(1));
 }
 

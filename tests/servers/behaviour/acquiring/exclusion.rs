@@ -176,7 +176,7 @@ async fn try_acquire_is_one_attempt_per_node(world: &World) {
         assert_eq!(stranger.len(), world.live().len());
 
         let error = redlock.lock(resource.as_str()).try_acquire().await.unwrap_err();
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         (take_calls(world).await, error)
     })
     .await;

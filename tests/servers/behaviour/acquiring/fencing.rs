@@ -119,7 +119,7 @@ async fn a_release_with_a_wrong_token_changes_no_counter(world: &World) {
     let lease = fenced(world, &resource).await.acquire().await.unwrap();
     world.spread(&resource).await;
     let (token, counters) = (value(&lease), world.counters(&resource).await);
-    let handle = lease.detach().unwrap().to_string();
+    let handle = lease.try_detach().unwrap().unwrap().to_string();
     let mistyped = handle.replace(&token.to_string(), &(token + 10u64.pow(15)).to_string());
     assert_ne!(mistyped, handle);
     let (redlock, mistyped) = (world.redlock().await, mistyped.parse().unwrap());

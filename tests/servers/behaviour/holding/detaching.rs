@@ -44,8 +44,8 @@ async fn detached_for(world: &World, resource: &str, ttl: Duration) -> DetachedL
         .node_budget(world.generous_timeout().min(ttl * 3 / 4));
     let lease = lock.acquire().await.unwrap();
     world.spread(resource).await;
-    let detached = lease.detach().unwrap();
-    redlock.shutdown().await;
+    let detached = lease.try_detach().unwrap().unwrap();
+    redlock.shutdown_within(Duration::MAX).await;
     drop(redlock);
     assert_eq!(world.copies(resource).await, world.live().len());
     // As it is handed to another process.
@@ -123,7 +123,7 @@ async fn a_dropped_attach_deletes_nothing(world: &World) {
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
         break;
     }
-    other.shutdown().await;
+    other.shutdown_within(Duration::MAX).await;
     world.gone(&resource).await;
 }
 
@@ -132,7 +132,7 @@ async fn a_lease_that_has_ended_cannot_be_detached(world: &World) {
     let lease = world.hold(&resource, Duration::from_secs(30)).await;
     world.delete(&resource).await;
     assert!(matches!(lease.extend().await, Err(ExtendError::Lost(_))));
-    assert_eq!(lease.detach(), None);
+    assert_eq!(lease.try_detach().unwrap(), None);
 }
 
 /// Deletes the key on as many nodes as the lease survives.
@@ -155,7 +155,7 @@ async fn attach_repairs_nodes_missing_the_key(world: &World) {
     let detached = detached(world, &resource).await;
     lose_a_minority(world, &resource).await;
     let other = world.redlock().await;
-    let again = other.attach(&detached).await.unwrap().detach();
+    let again = other.attach(&detached).await.unwrap().try_detach().unwrap();
     assert_eq!(again, Some(detached));
     assert_eq!(world.copies(&resource).await, world.live().len());
     world.delete(&resource).await;
@@ -169,11 +169,18 @@ async fn a_detached_lease_keeps_its_maximum(world: &World) {
     let error = began.elapsed() / 2;
     let most = error + Duration::from_secs(6);
     let lock = world.redlock().await.lock(&resource).max_hold(most);
-    let handle = lock.acquire().await.unwrap().detach().unwrap().to_string();
+    let handle = lock
+        .acquire()
+        .await
+        .unwrap()
+        .try_detach()
+        .unwrap()
+        .unwrap()
+        .to_string();
     tokio::time::sleep(error).await;
     let lease = other.attach(&handle.parse().unwrap()).await.unwrap();
     assert!(lease.remaining() <= most, "{lease:?}");
-    let again = lease.detach().unwrap();
+    let again = lease.try_detach().unwrap().unwrap();
     tokio::time::sleep(most).await;
     for detached in [&handle.parse().unwrap(), &again] {
         let error = other.attach(detached).await.unwrap_err();
@@ -252,7 +259,8 @@ async fn hung_node_does_not_delay_attach() {
     let testbed = Testbed::start(3).await.unwrap();
     let detached = acquire_on_all(&connect(&testbed).await, "job")
         .await
-        .detach()
+        .try_detach()
+        .unwrap()
         .unwrap();
     let request_timeout = detached.ttl() / 2;
     let other = common::unguarded(testbed.urls())
@@ -280,7 +288,7 @@ async fn a_handle_may_be_followed_by_a_line_end(world: &World) {
         let line = format!("{}{line_end}", detached(world, &resource).await);
         let handle: DetachedLease = line.parse().unwrap();
         let attached = redlock.attach(&handle).await.unwrap();
-        assert_eq!(attached.detach().unwrap().resource(), resource);
+        assert_eq!(attached.try_detach().unwrap().unwrap().resource(), resource);
         assert_eq!(
             redlock.release_detached(&handle).await,
             Ok(ReleaseOutcome::Released)
@@ -322,7 +330,7 @@ async fn an_old_handles_name_may_end_in_a_line_end(world: &World) {
     assert_eq!(handle, encoded);
     let redlock = world.redlock().await;
     let attached = redlock.attach(&handle).await.unwrap();
-    assert_eq!(attached.detach().unwrap().resource(), resource);
+    assert_eq!(attached.try_detach().unwrap().unwrap().resource(), resource);
     assert_eq!(
         redlock.release_detached(&handle).await,
         Ok(ReleaseOutcome::Released)

@@ -65,7 +65,7 @@ async fn an_acquire_after_a_drop_follows_the_deletion(world: &World) {
                 .expect("the dropped attempt still blocks the lock"),
         );
     }
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
 }
 
 async fn a_lease_outlives_its_client(world: &World) {
@@ -113,7 +113,7 @@ async fn acquires_dropped_at_any_poll_leave_nothing(world: &World) {
     }
     if world.all_live() {
         for redlock in clients {
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
         }
         for node in nodes {
             assert_eq!(keys(node).await, 0);

@@ -91,7 +91,7 @@ async fn a_detached_lease_keeps_its_minimum(world: &World) {
         let resource = world.resource("job");
         let lease = held(world, &resource, Duration::ZERO).await;
         lease.min_hold(least).unwrap();
-        let detached = lease.detach().unwrap().to_string().parse().unwrap();
+        let detached = lease.try_detach().unwrap().unwrap().to_string().parse().unwrap();
         let other = world.redlock().await;
         let released = match attaches {
             true => other.attach(&detached).await.unwrap().release().await,

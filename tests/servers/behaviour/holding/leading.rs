@@ -1,5 +1,7 @@
 //! `Election`: leaders, and what observers see of them.
 
+use std::time::Duration;
+
 use quorlock::{ElectionState, Leadership, ReleaseOutcome};
 use tokio::sync::watch::Receiver;
 use tokio::time::timeout;
@@ -44,7 +46,7 @@ async fn observers_see_each_term(world: &World) {
     }
     drop(leadership);
     sees(&mut states, |state| *state == ElectionState::Vacant).await;
-    observer.shutdown().await;
+    observer.shutdown_within(Duration::MAX).await;
     timeout(PATIENCE, states.wait_for(|_| false))
         .await
         .unwrap()

@@ -47,8 +47,8 @@ async fn release_after_takeover_keeps_new_key(world: &World) {
     drop(leases.pop());
     let released = leases.pop().unwrap();
     assert_eq!(released.release().await, ReleaseOutcome::AlreadyGone);
-    first.shutdown().await;
-    second.shutdown().await;
+    first.shutdown_within(Duration::MAX).await;
+    second.shutdown_within(Duration::MAX).await;
     for name in [&resource, &other] {
         for value in world.values(name).await {
             assert_eq!(value.as_deref(), Some("stranger"));
@@ -115,7 +115,7 @@ async fn shutdown_awaits_cleanup_then_refuses_locks(world: &World) {
             .unwrap();
         drop(lease);
     }
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     for resource in &resources {
         assert_eq!(world.copies(resource).await, 0);
     }
@@ -141,7 +141,7 @@ async fn shutdown_does_not_wait_for_unpolled_futures(world: &World) {
     })
     .await;
     world.spread(&resource).await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_eq!(world.copies(&resource).await, 0);
     for kept in [acquiring.await, untouched.await] {
         assert!(matches!(kept, Err(AcquireError::ShutDown)), "{kept:?}");

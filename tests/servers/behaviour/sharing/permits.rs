@@ -98,7 +98,7 @@ async fn a_dead_holders_permit_passes_on(world: &World) {
         .await
         .unwrap();
     let (permit, deadline) = (dead.permit(), dead.deadline());
-    dead.detach();
+    dead.try_detach().unwrap();
     let next = joined(world, world.redlock().await.semaphore(name, 2)).await;
     assert!(std::time::Instant::now() >= deadline);
     assert!(next.permit() == permit || !living.is_held());

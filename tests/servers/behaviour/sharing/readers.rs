@@ -99,7 +99,7 @@ async fn dead_reader_expires_while_another_renews(world: &World) {
         .await
         .unwrap();
     let handle = dead.handle();
-    dead.detach();
+    dead.try_detach().unwrap();
     eventually("the dead reader's entry is dropped", async || {
         living.extend().await.is_ok() && entries(world, &handle).await == 0
     })
@@ -195,7 +195,10 @@ async fn an_operator_sees_each_reader_and_breaks_one(world: &World) {
 async fn detached_reader_is_repaired_as_reader(world: &World) {
     let (name, redlock) = (&world.resource("catalog"), world.redlock().await);
     let lease = joined(world, redlock.lock(name).shared()).await;
-    let (token, handle) = (lease.read_token(), lease.detach().unwrap().to_string());
+    let (token, handle) = (
+        lease.read_token(),
+        lease.try_detach().unwrap().unwrap().to_string(),
+    );
     let url = world.live().last().unwrap();
     let _: i64 = ask(url, &[b"DEL", world.key(url, name).as_bytes()])
         .await

@@ -84,10 +84,10 @@ async fn long_registration_ends_unless_lease_remains() {
         all_give_locks(&redlock).await;
         let lease = redlock.lock("job").acquire().await.unwrap();
         match detaches {
-            true => drop(lease.detach()),
+            true => drop(lease.try_detach().unwrap()),
             false => drop(lease.release().await),
         }
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         let lists = builder().registrations().await.unwrap().lists;
         assert_eq!(lists[0].remaining > MONTHS / 2, detaches, "{lists:?}");
     }

@@ -120,7 +120,7 @@ fn drop_and_attach(run: &mut Run, client: &Client, rival: &Client) {
     let hold = 1_500 + 8 * run.slowest_reply;
     let task = client.spawn(async move |host, redlock| {
         let handle = match redlock.lock(held).try_acquire().await {
-            Ok(lease) => lease.detach().unwrap(),
+            Ok(lease) => lease.try_detach().unwrap().unwrap(),
             Err(error) => return violation(&host, "a free lock was refused", error),
         };
         let first = match redlock.attach(&handle).await {

@@ -3,6 +3,7 @@
 
 use std::future::pending;
 use std::rc::Rc;
+use std::time::Duration;
 
 use quorlock::simulation::OwnerToken;
 use quorlock::{AcquireError, Backoff, Redlock};
@@ -166,7 +167,7 @@ fn start_caller(
         if let Err(error) = call(&host, &redlock, &situation, &resources, || report(Ok(()))).await {
             report(Err(error));
         }
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     });
     process.routes.latencies = run.layout.sites[site].clone();
     outcome

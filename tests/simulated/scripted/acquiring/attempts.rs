@@ -173,7 +173,7 @@ async fn check(world: &[Behaviour], order: &[usize]) {
     let seen = (end_of(&outcome), started.elapsed());
     assert_eq!(seen, (end, after), "{world:?} in order {order:?}");
     drop(outcome);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert!(
         started.elapsed() < TTL,
         "{world:?}: the clean-up waited for the expiry"
@@ -207,7 +207,7 @@ async fn check_undecided(
         "{world:?}: {:?}",
         started.elapsed()
     );
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert!(
         started.elapsed() < TTL,
         "{world:?}: the clean-up waited for the expiry"
@@ -319,7 +319,7 @@ async fn deletion_is_retried_until_the_key_expires() {
     let redlock = redlock(&nodes, Redlock::builder());
     let started = Instant::now();
     drop(attempt(&redlock).await.unwrap());
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     // The key is set at most one request timeout after the acquire was sent (A9).
     assert_eq!(started.elapsed(), TTL + REQUEST_TIMEOUT);
     for node in nodes {
@@ -351,7 +351,7 @@ async fn late_quorum_fails_and_is_cleaned_up() {
             }
             Err(other) => panic!("{other}"),
         }
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         for node in nodes {
             assert!(
                 node.calls().iter().any(|call| call.is_release()),

@@ -42,7 +42,7 @@ async fn an_acquire_dropped_at_any_poll_leaves_nothing() {
         let acquired = polled_often(client.lock("job").acquire(), polls).await;
         let done = acquired.is_some();
         drop(acquired);
-        client.shutdown().await;
+        client.shutdown_within(Duration::MAX).await;
         assert!(started.elapsed() < ms(1_000));
         assert_clean(&servers, polls);
         if done {
@@ -62,7 +62,7 @@ async fn shutdown_cleans_up_unpolled_acquire() {
         let mut kept = Box::pin(client.lock("job").acquire());
         let acquired = polled_often(&mut kept, polls).await;
         let started = Instant::now();
-        client.shutdown().await;
+        client.shutdown_within(Duration::MAX).await;
         assert!(started.elapsed() < ms(1_000), "after {polls} polls");
         if acquired.is_some() {
             break;
@@ -85,7 +85,7 @@ async fn acquire_dropped_during_raise_leaves_nothing() {
         let acquired = polled_often(client.lock("job").acquire(), polls).await;
         let done = acquired.is_some();
         drop(acquired);
-        client.shutdown().await;
+        client.shutdown_within(Duration::MAX).await;
         assert_clean(&servers, polls);
         raised += usize::from(!done && servers.iter().any(|server| server.raised() > 0));
         if done {
@@ -104,12 +104,12 @@ async fn cancelled_waiter_does_not_affect_the_holder() {
         let waiter = redlock(&servers, Redlock::builder().ttl(TTL).guard_window(TTL));
         let waiting = waiter.lock("job").forever().acquire();
         assert!(polled(waiting, polls).await.is_none());
-        waiter.shutdown().await;
+        waiter.shutdown_within(Duration::MAX).await;
         sleep(ms(100)).await;
         assert!(servers.iter().all(|server| server.keys() == 1));
         assert!(lease.is_held());
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
-        holder.shutdown().await;
+        holder.shutdown_within(Duration::MAX).await;
         assert_clean(&servers, polls);
     }
 }
@@ -123,7 +123,7 @@ async fn a_release_dropped_at_any_poll_goes_on() {
         let handle = lease.handle();
         let done = polled_often(lease.release(), polls).await;
         assert!(!handle.is_held());
-        client.shutdown().await;
+        client.shutdown_within(Duration::MAX).await;
         assert_clean(&servers, polls);
         if done.is_some() {
             assert!(polls > 3);
@@ -147,7 +147,7 @@ async fn dropped_extension_leaves_lease_unchanged() {
         assert!(lease.is_held());
         assert_eq!(lease.deadline() > before, done.is_some());
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
-        client.shutdown().await;
+        client.shutdown_within(Duration::MAX).await;
         assert_clean(&servers, polls);
         if done.is_some() {
             assert!(polls > 3);
@@ -166,7 +166,7 @@ async fn a_run_dropped_at_any_poll_leaves_nothing() {
             7
         });
         let done = polled_often(running, polls).await;
-        client.shutdown().await;
+        client.shutdown_within(Duration::MAX).await;
         assert_clean(&servers, polls);
         if let Some(outcome) = done {
             assert_eq!(outcome.unwrap(), 7);
@@ -182,7 +182,7 @@ async fn dropped_shutdown_lets_cleanup_continue() {
         let servers = servers();
         let client = redlock(&servers, Redlock::builder().ttl(TTL).guard_window(TTL));
         drop(client.lock("job").acquire().await.unwrap());
-        polled(client.shutdown(), polls).await;
+        polled(client.shutdown_within(Duration::MAX), polls).await;
         sleep(ms(200)).await;
         assert_clean(&servers, polls);
     }

@@ -162,7 +162,7 @@ async fn uncertified_token_fails_and_is_cleaned_up() {
             !matches!(second, Ok(Reply::Granted { .. })),
             "not the node's last answer: {votes}"
         );
-        client.shutdown().await;
+        client.shutdown_within(Duration::MAX).await;
         for node in &nodes {
             assert!(node.calls().last().unwrap().is_release());
         }
@@ -209,7 +209,7 @@ async fn a_grant_without_a_counter_is_a_fault_of_the_node() {
     let error = attempt(&client).await.unwrap_err();
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
     // The node may still have set the key, so it must be deleted there (A6).
-    client.shutdown().await;
+    client.shutdown_within(Duration::MAX).await;
     assert!(nodes.iter().all(|node| node.calls().last().unwrap().is_release()));
     // With fencing off, it is a grant with a counter that is invalid.
     let nodes = counting(vec![at_once(granted(7)); 3], |_, _| Plan::Never);
@@ -360,7 +360,7 @@ async fn assert_grant_equalises(servers: &[Arc<Server>], builder: RedlockBuilder
         "an extension changed the token"
     );
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
-    client.shutdown().await;
+    client.shutdown_within(Duration::MAX).await;
     assert_eq!(counters(servers), [time; 5]);
     assert!(servers.iter().all(|server| server.raised() == 0));
 }

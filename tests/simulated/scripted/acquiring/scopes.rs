@@ -1,5 +1,7 @@
 //! Tests of scopes, which make locks re-entrant (S1 to S4).
 
+use std::time::Duration;
+
 use futures_util::future::FutureExt;
 use quorlock::simulation::Action;
 use quorlock::{AcquireError, ConfigError, Redlock, ReleaseOutcome};
@@ -31,7 +33,7 @@ async fn the_last_lease_releases_once_in_any_order() {
                     assert_eq!(lease.release().await, expected);
                 }
             }
-            client.shutdown().await;
+            client.shutdown_within(Duration::MAX).await;
             assert!(matches!(&nodes[0].calls()[..], [_, last] if last.is_release()));
         }
     }
@@ -164,7 +166,7 @@ async fn nested_lease_needs_a_token_and_cannot_detach() {
         refused,
         Err(AcquireError::Config(ConfigError::NestedWithoutToken { .. }))
     ));
-    assert!(plain.acquire().await.unwrap().detach().is_none() && outer.is_held());
+    assert!(plain.acquire().await.unwrap().try_detach().unwrap().is_none() && outer.is_held());
 }
 
 #[tokio::test(start_paused = true)]

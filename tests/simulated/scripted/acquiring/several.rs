@@ -214,13 +214,13 @@ async fn cancelled_multi_lock_leaves_no_keys() {
                 drop(a);
                 sleep(ms(200)).await;
                 drop(b);
-                other.shutdown().await;
+                other.shutdown_within(Duration::MAX).await;
             };
             let acquire = async {
                 let mut acquiring = client.lock_all(["a", "b", "c"]).acquire().boxed();
                 let is_done = polled(&mut acquiring, polls).await.map(Result::unwrap).is_some();
                 let kept = is_kept.then_some(acquiring);
-                client.shutdown().await;
+                client.shutdown_within(Duration::MAX).await;
                 (is_done, kept)
             };
             let ((is_done, _kept), ()) = tokio::join!(acquire, disturb);

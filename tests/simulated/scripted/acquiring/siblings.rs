@@ -143,7 +143,13 @@ async fn a_single_attempt_does_not_wait_for_a_multi_lock_that_waits_for_another_
 async fn keys_that_the_scope_has_left_behind_refuse_a_single_attempt_at_once() {
     let scope = new_client(&servers(3)).scope();
     drop(scope.lock("kept").min_hold(ms(20_000)).await.unwrap());
-    let _detached = scope.lock("detached").await.unwrap().detach().unwrap();
+    let _detached = scope
+        .lock("detached")
+        .await
+        .unwrap()
+        .try_detach()
+        .unwrap()
+        .unwrap();
     for name in ["kept", "detached"] {
         assert!(time_to_refusal(scope.lock(name)).await < 2 * ROUND_TRIP);
     }

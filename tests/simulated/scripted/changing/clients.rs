@@ -49,7 +49,7 @@ async fn the_first_call_under_a_joint_view_succeeds() {
         let (extended, marked, detached) = (
             take("extended").await,
             take("marked").await,
-            take("detached").await.detach().unwrap(),
+            take("detached").await.try_detach().unwrap().unwrap(),
         );
         network.begin(target).await.unwrap();
         extended.extend().await.unwrap();
@@ -153,7 +153,13 @@ async fn tokens_rise_across_a_change() {
         if is_used_meanwhile {
             sleep(ms(500)).await;
             let lease = client.lock("r").ttl(ms(500)).acquire().await.unwrap();
-            last = lease.detach().unwrap().fencing_token().unwrap().get();
+            last = lease
+                .try_detach()
+                .unwrap()
+                .unwrap()
+                .fencing_token()
+                .unwrap()
+                .get();
         }
         finish.await.unwrap().unwrap();
         assert!(token().await > last);

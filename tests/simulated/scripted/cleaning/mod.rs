@@ -51,7 +51,7 @@ async fn down_node_gets_one_deletion_at_a_time() {
     }
     away.store(false, Ordering::Relaxed);
     let back = Instant::now();
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert!(
         back.elapsed() < Duration::from_secs(2),
         "{:?} after it was back",
@@ -143,7 +143,7 @@ async fn shutdown_awaits_attempts_and_grants_no_lease() {
     let redlock = redlock(&nodes, Redlock::builder());
     let attempt = tokio::spawn(redlock.lock("job").acquire());
     sleep(ms(10)).await;
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     for node in &nodes {
         let calls = node.calls();
         assert!(
@@ -175,7 +175,7 @@ async fn acquire_is_cancelled_before_its_deletion() {
     let nodes = with_a_slow_node(1);
     let redlock = redlock(&nodes, Redlock::builder());
     timeout(ms(1), redlock.lock("job").acquire()).await.unwrap_err();
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     assert_cancelled_before_the_deletion(&nodes[0]);
 }
 
@@ -231,7 +231,7 @@ async fn panicking_node_leaves_no_keys_on_the_others() {
     let redlock = redlock(&nodes, Redlock::builder());
     let attempt = tokio::spawn(redlock.lock("job").acquire());
     assert!(attempt.await.unwrap_err().is_panic());
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     for node in &nodes[..2] {
         let calls = node.calls();
         assert!(
@@ -335,7 +335,7 @@ async fn deletion_is_repeated_only_if_the_acquire_may_arrive() {
                 true => drop(lease),
                 false => assert_eq!(lease.release().await, ReleaseOutcome::Released),
             }
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
             let took = given_up.elapsed();
             let asked = nodes[2].calls().iter().filter(|call| call.is_release()).count();
             assert_eq!(took >= ms(3_000), may_come, "{took:?}");
@@ -362,7 +362,7 @@ async fn delayed_missing_reply_is_not_final() {
             true => drop(lease),
             false => assert_eq!(lease.release().await, ReleaseOutcome::Released),
         }
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         let asked = nodes[3].calls().iter().filter(|call| call.is_release()).count();
         assert_eq!(asked, 2);
     }
@@ -376,7 +376,7 @@ async fn expired_key_gets_one_deletion() {
     let lease = redlock.lock("job").ttl(ms(100)).acquire().await.unwrap();
     sleep(Duration::from_secs(1)).await;
     drop(lease);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     for node in &nodes {
         let calls = node.calls();
         assert!(calls.last().unwrap().is_release(), "{calls:?}");
@@ -405,7 +405,7 @@ fn retries_of_a_failed_node_do_not_spin() {
             for resource in ["one", "two", "three"] {
                 drop(redlock.lock(resource).acquire().await.unwrap());
             }
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
         });
         let _ = done.send(());
     });
@@ -468,7 +468,7 @@ mod replaced {
         // Whether or not there was a key, the first copy of the acquire may still arrive.
         let given_up = Instant::now();
         let _ = lease.release().await;
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         assert!(given_up.elapsed() >= ms(2_900), "{:?}", given_up.elapsed());
     }
 
@@ -491,7 +491,7 @@ mod replaced {
             during(&resent, 1, redlock.lock("job").try_acquire()),
             step
         ));
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         // The first deletion has found the key of the second copy. The first copy may set it again.
         let calls = resent.calls();
         let deletions = calls
@@ -525,7 +525,7 @@ mod replaced {
                 ReleaseOutcome::Uncertain(_) => assert_eq!(outcome_is, "uncertain"),
                 other => panic!("{other:?}"),
             }
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
         }
     }
 

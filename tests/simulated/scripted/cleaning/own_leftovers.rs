@@ -52,7 +52,7 @@ impl World {
     async fn cleans_up(&self) {
         self.loses.store(false, Relaxed);
         let started = Instant::now();
-        self.redlock.shutdown().await;
+        self.redlock.shutdown_within(Duration::MAX).await;
         assert!(started.elapsed() < ms(3_000));
         for server in &self.servers {
             assert_eq!((server.keys(), server.expired()), (0, 0));
@@ -111,7 +111,7 @@ async fn foreign_lock_is_held_despite_own_leftovers() {
     let outcome = world.redlock.lock("job").try_acquire().await;
     assert!(matches!(outcome, Err(AcquireError::Held { .. })), "{outcome:?}");
     let _ = lease.release().await;
-    other.shutdown().await;
+    other.shutdown_within(Duration::MAX).await;
     world.cleans_up().await;
 }
 
@@ -138,5 +138,5 @@ async fn key_under_min_hold_is_not_a_leftover() {
     let outcome = lock().try_acquire().await;
     assert!(matches!(outcome, Err(AcquireError::Held { .. })), "{outcome:?}");
     world.loses.store(false, Relaxed);
-    world.redlock.shutdown().await;
+    world.redlock.shutdown_within(Duration::MAX).await;
 }

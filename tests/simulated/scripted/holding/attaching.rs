@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 use quorlock::simulation::{Action, Fault};
 use quorlock::{AttachError, DetachedLease, Redlock};
@@ -13,7 +14,7 @@ async fn detached(servers: &[Arc<Server>]) -> DetachedLease {
     let client = redlock(servers, seeded());
     let lease = client.lock("job").acquire().await.unwrap();
     assert!(lease.fencing_token().is_some());
-    lease.detach().unwrap()
+    lease.try_detach().unwrap().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -73,7 +74,7 @@ async fn no_attach_while_this_client_deletes_the_keys() {
         let outcome = client.attach(&detached).await;
         assert!(matches!(outcome, Err(AttachError::Lost(_))), "{how}: {outcome:?}");
         loses.store(false, Relaxed);
-        client.shutdown().await;
+        client.shutdown_within(Duration::MAX).await;
         assert!(servers.iter().all(|server| server.keys() == 0), "{how}");
     }
 }

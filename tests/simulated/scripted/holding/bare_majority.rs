@@ -181,7 +181,11 @@ async fn round_that_lasts_until_the_deadline_repairs_nothing() {
 async fn attached_lease_repairs_only_after_a_quorum() {
     let (five, lease) = Five::with_lease().await;
     five.set([HasKey, HasKey, HasKey, Dead, Dead]);
-    let lease = five.client.attach(&lease.detach().unwrap()).await.unwrap();
+    let lease = five
+        .client
+        .attach(&lease.try_detach().unwrap().unwrap())
+        .await
+        .unwrap();
     five.set([HasKey, HasKey, Dead, Empty, Empty]);
     five.assert_lost_without_repair(&lease).await;
 }

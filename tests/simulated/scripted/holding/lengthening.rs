@@ -160,11 +160,19 @@ async fn a_handle_has_only_a_confirmed_ttl_and_an_older_handle_still_works() {
     let servers = servers();
     let lease = client_with_outage(&servers).0.lock("job").await.unwrap();
     lease.extend_with_ttl(LONG).await.unwrap_err();
-    let older = lease.detach().unwrap();
+    let older = lease.try_detach().unwrap().unwrap();
     let attached = client(&servers).attach(&older).await.unwrap();
     attached.extend_with_ttl(LONG).await.unwrap();
-    assert_eq!([older.ttl(), attached.detach().unwrap().ttl()], [SHORT, LONG]);
-    let _ = client(&servers).attach(&older).await.unwrap().detach();
+    assert_eq!(
+        [older.ttl(), attached.try_detach().unwrap().unwrap().ttl()],
+        [SHORT, LONG]
+    );
+    let _ = client(&servers)
+        .attach(&older)
+        .await
+        .unwrap()
+        .try_detach()
+        .unwrap();
     sleep(LONG / 2).await;
     assert_eq!(keys(&servers), [1; 3]);
     let outcome = client(&servers).release_detached(&older).await;

@@ -116,7 +116,7 @@ async fn detaching_a_lost_lease_leaves_its_keys_to_expire() {
     let servers = servers(3);
     let lease = new_client(&servers).lock("job").acquire().await.unwrap();
     lose(&servers, lease.lost()).await;
-    assert!(lease.detach().is_none());
+    assert!(lease.try_detach().unwrap().is_none());
     requests_arrive().await;
     assert!(has_key(&servers[2], "job"));
 }
@@ -276,7 +276,7 @@ async fn lock_all_and_run_once_report_loss_at_release() {
     let take_over = async || {
         servers.iter().for_each(|server| server.forget());
         let rival = new_client(&servers).lock("b").acquire().await.unwrap();
-        rival.detach().unwrap();
+        rival.try_detach().unwrap().unwrap();
     };
     let outcome = new_client(&servers)
         .lock_all(["a", "b"])

@@ -200,7 +200,7 @@ async fn a_refused_mark_is_repeated_without_a_drain() {
         let redlock = answered(is_write, Err(refusal), ms(3_000));
         let shut_down = async {
             sleep(ms(100)).await;
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
         };
         assert_eq!(tokio::join!(run_job(&redlock, monday()), shut_down).0, ("ran", 3));
     }

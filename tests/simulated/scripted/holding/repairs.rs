@@ -1,6 +1,7 @@
 //! Tests of repairs: a node that has lost the key of a held lease gets it again, but a lost lease is never revived (E4).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorlock::simulation::{Action, Fault, Reply};
 use quorlock::{ExtendError, Lease, Redlock, ReleaseOutcome};
@@ -53,7 +54,7 @@ async fn renewals_repair_nodes_flushed_in_turn() {
         assert!(lease.is_held());
         assert_eq!(servers.iter().map(|server| server.repaired()).sum::<usize>(), 10);
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         assert_eq!(keys(&servers), [0; 5]);
         let next = acquire(
             &crate::scripted::nodes::redlock(&servers, Redlock::builder()),
@@ -127,7 +128,7 @@ async fn repair_racing_with_the_release_is_deleted() {
             } else {
                 let _ = lease.release().await;
             }
-            redlock.shutdown().await;
+            redlock.shutdown_within(Duration::MAX).await;
             sleep(ms(100)).await;
             assert_eq!(keys(&servers), [0; 5], "ended after {after} ms");
             repairs_in_flight += servers[2].repaired() - repaired_before;
@@ -157,7 +158,7 @@ async fn unanswered_repair_is_cleaned_up() {
     sleep(ms(1)).await;
     assert_eq!(repairs(&nodes), [0, 0, 1]);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
-    redlock.shutdown().await;
+    redlock.shutdown_within(Duration::MAX).await;
     // The reply "missing" to a deletion is final only once the repair can no longer arrive.
     let releases = nodes[2].calls().iter().filter(|call| call.is_release()).count();
     assert!(releases >= 2, "asked {releases} times");

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use quorlock::simulation::{Action, Fault, Reply};
@@ -58,7 +59,7 @@ async fn contended_lock_records_expected_metrics() {
         let lease = redlock.lock("nightly").label("jobs").acquire().await.unwrap();
         sleep(ms(1_500)).await;
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     });
     assert_counts(
         &counts.await,
@@ -109,7 +110,7 @@ async fn each_loss_is_counted_once() {
         // The work ends shortly before the lease does.
         let run = redlock.lock("run").max_hold(ms(1_000)).run(|_| sleep(ms(10_000)));
         assert!(matches!(run.await, Err(RunError::Lost(_))));
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
     })
     .await;
     let of = |name| count(&counts, name);
@@ -143,8 +144,14 @@ async fn dropped_futures_are_counted() {
         drop(redlock.lock("dropped").acquire().await.unwrap());
         let lease = redlock.lock("given up").acquire().await.unwrap();
         assert!(timeout(ms(10), lease.release()).await.is_err());
-        let _ = redlock.lock("detached").acquire().await.unwrap().detach();
-        redlock.shutdown().await;
+        let _ = redlock
+            .lock("detached")
+            .acquire()
+            .await
+            .unwrap()
+            .try_detach()
+            .unwrap();
+        redlock.shutdown_within(Duration::MAX).await;
     });
     assert_counts(
         &counts.await,

@@ -453,7 +453,9 @@ async fn a_shutdown_ends_all_waiting_even_if_the_front_waiter_is_not_polled() {
     assert!(timeout(ms(500), &mut front).await.is_err());
     let behind = tokio::spawn(waiter.lock("job").forever().acquire());
     sleep(ms(500)).await;
-    timeout(ms(1_000), waiter.shutdown()).await.unwrap();
+    timeout(ms(1_000), waiter.shutdown_within(Duration::MAX))
+        .await
+        .unwrap();
     let outcome = timeout(ms(1_000), behind).await.unwrap().unwrap();
     assert!(matches!(outcome, Err(AcquireError::ShutDown)), "{outcome:?}");
     assert!(matches!(front.await, Err(AcquireError::ShutDown)));
@@ -471,7 +473,9 @@ async fn a_shutdown_ends_all_waiting() {
         waiting.spawn(one.lock("elsewhere").forever().acquire());
     }
     sleep(ms(5_000)).await;
-    timeout(ms(1_000), one.shutdown()).await.unwrap();
+    timeout(ms(1_000), one.shutdown_within(Duration::MAX))
+        .await
+        .unwrap();
     let all = async {
         while let Some(outcome) = waiting.join_next().await {
             let outcome = outcome.unwrap();

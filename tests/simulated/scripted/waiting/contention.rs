@@ -64,7 +64,7 @@ async fn live(servers: &[Arc<Server>], watch: &Watch, seed: u64, number: u64) {
         }
         sleep(ms(random.u64(0..50))).await;
     }
-    client.shutdown().await;
+    client.shutdown_within(Duration::MAX).await;
 }
 
 /// Returns how often a second round trip was needed for a raise, and the number of grants.
@@ -130,7 +130,7 @@ async fn of_clients_that_start_in_the_same_moment_at_most_one_wins_and_soon_one_
         assert!(leases.len() <= 1, "seed {seed}");
         drop(leases);
         for client in &clients {
-            client.shutdown().await;
+            client.shutdown_within(Duration::MAX).await;
         }
         assert!(servers.iter().all(|server| server.keys() == 0), "seed {seed}");
 

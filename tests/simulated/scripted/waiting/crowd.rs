@@ -35,7 +35,7 @@ pub(crate) fn asked(servers: &[Arc<Server>]) -> usize {
 
 /// Shuts the client down. Asserts that all keys were deleted, and that none had to expire.
 pub(crate) async fn assert_nothing_left(client: &Redlock, servers: &[Arc<Server>]) {
-    client.shutdown().await;
+    client.shutdown_within(Duration::MAX).await;
     for server in servers {
         assert_eq!((server.keys(), server.expired()), (0, 0), "{server:?}");
     }

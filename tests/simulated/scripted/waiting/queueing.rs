@@ -129,7 +129,7 @@ async fn a_waiter_may_give_up_at_any_time() {
             "seed {seed}: {:?}",
             started.elapsed()
         );
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         assert!(servers.iter().all(|server| server.keys() == 0), "seed {seed}");
     }
 }

@@ -226,7 +226,7 @@ async fn a_waiter_that_gives_up_leaves_no_other_asleep() {
         assert!(idle < ms(500), "seed {seed}: {idle:?}");
         longest = longest.max(idle);
         for client in &clients {
-            client.shutdown().await;
+            client.shutdown_within(Duration::MAX).await;
         }
         assert!(servers.iter().all(|server| server.keys() == 0), "seed {seed}");
     }

@@ -122,7 +122,7 @@ impl Workload {
     /// Shuts down, which must end in time (I5).
     async fn shut_down(&self, redlock: Redlock) {
         let began = self.outside.now();
-        redlock.shutdown().await;
+        redlock.shutdown_within(Duration::MAX).await;
         let took = self.outside.now() - began;
         if took > LONGEST_TTL + 1_000 {
             self.violated(format!("I5: shutdown of client {} took {took} ms", self.client));
