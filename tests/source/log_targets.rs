@@ -1,4 +1,4 @@
-//! Users filter the log by target, so a target must not follow its file when the file moves.
+//! Users filter the log by target, so a target that the manual names must not follow its file when the file moves.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +31,14 @@ fn log_targets_are_the_released_ones() {
     }
     let released = include_str!("../released/log-targets.txt").lines();
     assert_eq!(used, released.map(str::to_owned).collect());
+}
+
+#[test]
+fn the_manual_names_each_log_target() {
+    let page = include_str!("../../docs/reference/logging.md");
+    for target in include_str!("../released/log-targets.txt").lines() {
+        assert!(page.contains(&format!("`{target}`")), "{target}");
+    }
 }
 
 /// The macros of `tracing` would let a blocked subscriber stop the timer thread or a second client (L17).

@@ -33,7 +33,7 @@ impl Driver {
     /// Takes the outcome of connecting a client that has its own thread.
     pub(super) fn new(connected: Result<Redlock, ConnectError>) -> Result<Arc<Driver>, ConnectError> {
         if let Err(error @ ConnectError::NoThread) = &connected {
-            log::error!(target: "quorlock::blocking::driver", "{error}");
+            log::error!(target: module_path!(), "{error}");
         }
         Ok(Arc::new(Driver { redlock: connected? }))
     }

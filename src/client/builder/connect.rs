@@ -115,7 +115,7 @@ impl RedlockBuilder {
         let report = async move {
             if let Err(error) = quorum.await {
                 log::warn!(
-                    target: "quorlock::connect",
+                    target: module_path!(),
                     "no locks yet, because connecting to a quorum of nodes has failed; still trying in the background: {error}"
                 );
             }

@@ -14,7 +14,7 @@ use crate::redis::wire::node_url::check_urls;
 use crate::redis::{AddressMap, CredentialsProvider, NodeConfig};
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::manager::builder::environment";
+const LOG_TARGET: &str = module_path!();
 
 const NODES: &str = "QUORLOCK_NODES";
 const PASSWORD_FILE: &str = "QUORLOCK_PASSWORD_FILE";

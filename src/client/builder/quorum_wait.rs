@@ -18,7 +18,7 @@ use crate::request::{NodeHealth, NodeSet, Nodes};
 use crate::sys::log;
 use crate::sys::runtime::Runtime;
 
-const LOG_TARGET: &str = "quorlock::manager::builder::quorum_wait";
+const LOG_TARGET: &str = module_path!();
 
 /// Waits until a quorum of `nodes` is up, and no node is known to be misconfigured. The timeouts count from `started`.
 pub(super) async fn wait_for_quorum(

@@ -23,7 +23,7 @@ use crate::sys::coop::{cooperative, cooperative_if};
 use crate::sys::log;
 use crate::sys::mutex::lock;
 
-const LOG_TARGET: &str = "quorlock::manager::request::one";
+const LOG_TARGET: &str = module_path!();
 
 /// # Acquiring a lock
 impl LockRequest<One> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use super::LOG_TARGET;
 use super::note;
 use super::rescue::keys::Keys;
 use super::shared::SharedLease;
@@ -27,8 +28,6 @@ use crate::sys::clock::Moment;
 use crate::sys::spans::{Instrument, Span};
 use crate::sys::timer::timeout;
 use crate::sys::{log, metrics, millis, spans};
-
-const LOG_TARGET: &str = "quorlock::lease::renew";
 
 /// Renews a lease. Returns the time just before the extension was sent, from which the new TTL counts (E1).
 ///

@@ -12,7 +12,7 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::fault;
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::redis::master::reconnect";
+const LOG_TARGET: &str = "quorlock::redis::connection";
 
 /// Calls `authenticate` with fresh credentials whenever the current ones, which are `valid_for` so long, are about to expire.
 pub(crate) async fn renew_credentials<F: Future<Output = Result<(), Fault>>>(

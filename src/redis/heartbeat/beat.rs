@@ -34,8 +34,8 @@ use crate::sys::join::join_all;
 use crate::sys::mutex::lock;
 use crate::sys::{log, millis};
 
-const LOG_TARGET: &str = "quorlock::redis::heartbeat::beat";
-const FAIL_OVER_LOG_TARGET: &str = "quorlock::redis::link";
+const LOG_TARGET: &str = "quorlock::redis::heartbeat";
+const FAIL_OVER_LOG_TARGET: &str = "quorlock::redis";
 
 /// How many heartbeats may leave out slow nodes. If those have given no quorum, a connected node refuses heartbeats,
 /// and the slow one is needed.

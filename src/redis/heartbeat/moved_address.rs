@@ -27,7 +27,7 @@ use crate::sys::log;
 use crate::sys::mutex::lock;
 use crate::sys::runtime;
 
-const LOG_TARGET: &str = "quorlock::redis::link";
+const LOG_TARGET: &str = "quorlock::redis";
 
 /// The check of each node, by the node's number.
 #[derive(Default)]

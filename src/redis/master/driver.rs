@@ -24,7 +24,7 @@ use crate::redis::heartbeat::Heartbeat;
 use crate::redis::wire::socket::{Reader, authentication};
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::redis::master::reconnect";
+const LOG_TARGET: &str = "quorlock::redis::connection";
 
 const RUNTIME_ENDED: &str =
     "the runtime that it was connected on has ended (a client with own_thread(true) outlives it)";

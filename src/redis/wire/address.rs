@@ -31,7 +31,7 @@ use crate::sys::log;
 use crate::sys::mutex::lock;
 use crate::sys::runtime;
 
-const LOG_TARGET: &str = "quorlock::redis::wire::address";
+const LOG_TARGET: &str = "quorlock::redis";
 
 type LookUp = Shared<BoxFuture<'static, LookUpResult>>;
 type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, LookUpResult> + Send + Sync;

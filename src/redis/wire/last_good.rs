@@ -17,7 +17,7 @@ use crate::sys::log;
 use crate::sys::mutex::lock;
 use crate::sys::runtime;
 
-const LOG_TARGET: &str = "quorlock::redis::config::credentials";
+const LOG_TARGET: &str = "quorlock::redis";
 /// How long an attempt waits for a read before it uses the kept answer, unless the source is known to be slower.
 const USUAL_WAIT: Duration = Duration::from_secs(1);
 const NO_ANSWER: &str = "the source has not answered in time";

@@ -23,7 +23,7 @@ use crate::request::outstanding::Outstanding;
 use crate::request::voters::voter::Voter;
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::keys::cleanup::worker";
+const LOG_TARGET: &str = "quorlock::keys";
 
 /// How many deletions may be in flight to a node that reports no concurrency limit.
 const DEFAULT_MAX_IN_FLIGHT: usize = 128;

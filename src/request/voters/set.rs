@@ -19,7 +19,7 @@ use crate::sys::changes::ChangeCount;
 use crate::sys::mutex::lock;
 use crate::sys::{log, metrics};
 
-const LOG_TARGET: &str = "quorlock::node::set";
+const LOG_TARGET: &str = module_path!();
 
 /// Creates nodes from their addresses, and tells what concerns all of them.
 pub(crate) trait Connector: Send + Sync + 'static {

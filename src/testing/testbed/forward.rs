@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-const LOG_TARGET: &str = "quorlock::testbed::forward";
+const LOG_TARGET: &str = module_path!();
 
 /// The maximum number of bytes read from a socket at once.
 const CHUNK_BYTES: usize = 16 * 1024;

@@ -78,7 +78,7 @@ pub use self::{
     error::TestbedError, group::SERVICE_NAME, node::TestNode, proxy::Proxy, resp::Value, slot::Data,
 };
 
-const LOG_TARGET: &str = "quorlock::testbed";
+const LOG_TARGET: &str = module_path!();
 
 /// Running Redis masters. Dropping this ends them and removes their data.
 ///

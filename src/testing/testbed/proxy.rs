@@ -27,7 +27,7 @@ use super::{
     port::Port,
 };
 
-const LOG_TARGET: &str = "quorlock::testbed::proxy";
+const LOG_TARGET: &str = module_path!();
 
 /// A TCP proxy in front of a node. Its address never changes.
 ///

@@ -28,7 +28,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 
 use super::polling;
 
-const LOG_TARGET: &str = "quorlock::testbed::reaper";
+const LOG_TARGET: &str = module_path!();
 
 /// Starts the server and prints its pid. Then sends the server each signal named on stdin, and kills the
 /// server when stdin is closed.

@@ -29,7 +29,7 @@ pub(crate) fn added_to_outage(message: String, report: &Report) -> String {
 /// is no error to add them to.
 pub(crate) fn print_hidden(report: &Report) {
     let mut hints = Vec::new();
-    if !tracing::enabled!(target: "quorlock::redis::config::credentials", tracing::Level::WARN) {
+    if !tracing::enabled!(target: "quorlock::redis", tracing::Level::WARN) {
         hints.extend(credentials::rejections());
     }
     if report.is_quiet() {

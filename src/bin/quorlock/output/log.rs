@@ -24,10 +24,10 @@ const GUARD_OFF_TARGET: &str = "quorlock::guard_off";
 
 /// The log target of the heartbeat's warnings, such as a rollback of a node's data. Each of these warnings reports a separate incident,
 /// so it is printed even if the same warning was just printed for another node.
-const INCIDENT_TARGET: &str = "quorlock::redis::heartbeat::beat";
+const INCIDENT_TARGET: &str = "quorlock::redis::heartbeat";
 
 /// Hides the warnings about nodes that grant no locks, which the commands report themselves.
-const OUTAGES: &str = "quorlock::guard=error,quorlock::quorum=error,quorlock::redis::master::reconnect=error";
+const OUTAGES: &str = "quorlock::guard=error,quorlock::quorum=error,quorlock::redis::connection=error";
 
 /// Hides the warning that a node may evict locks, which cron would mail after every run. `status` and `doctor` show the policy.
 const EVICTION: &str = "quorlock::eviction=error";
@@ -50,13 +50,13 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
             // warnings about the command's processes mean that the command may keep the lock, or outlive it.
             (true, _) => "error,quorlock::prefix=warn,quorlock::process=warn".to_owned(),
             (false, 0 | 1) if settings_shown => {
-                format!("warn,{OUTAGES},{EVICTION},quorlock::redis::link::endpoint=error")
+                format!("warn,{OUTAGES},{EVICTION},quorlock::redis::settings=error")
             }
             // Hide the library's warnings about a lost lease, clients with different node lists, and the restart guard, because
             // the CLI reports these conditions itself.
             (false, 0 | 1) => format!(
                 "warn,{OUTAGES},{EVICTION},quorlock::lease=error,quorlock::lease::leadership=warn,\
-                 quorlock::lease::note=warn,quorlock::redis::heartbeat::decide=error"
+                 quorlock::lease::note=warn,quorlock::redis::lists=error"
             ),
             (false, 2) => "quorlock=debug,warn".to_owned(),
             (false, _) => "trace".to_owned(),

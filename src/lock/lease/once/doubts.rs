@@ -16,7 +16,7 @@ use crate::schedule::period::{self, DoneMark};
 use crate::sys::coop::cooperative;
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::lease::once::doubts";
+const LOG_TARGET: &str = "quorlock::lease";
 
 impl LeaseHandle {
     /// Returns every reason to doubt that a start at `started` counts for the period that it was meant for. Call it after

@@ -13,7 +13,7 @@ use crate::schedule::occurrence::{Occurrence, Progress, Standing};
 use crate::sys::coop::cooperative;
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::lease::once::occurrence";
+const LOG_TARGET: &str = "quorlock::lease";
 
 /// What the read of an occurrence's mark has shown.
 pub(super) enum Finding {

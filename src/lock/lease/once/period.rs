@@ -14,7 +14,7 @@ use crate::schedule::period::{DoneMark, Period};
 use crate::sys::coop::cooperative;
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::lease::once::period";
+const LOG_TARGET: &str = "quorlock::lease";
 
 impl LeaseHandle {
     /// Asks the nodes whether this resource's work is [marked as done](Self::mark_done) in `period`, or in a later one of the same

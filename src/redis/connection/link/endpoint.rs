@@ -32,7 +32,7 @@ use crate::sys::changes::ChangeCount;
 use crate::sys::mutex::lock;
 use crate::sys::{log, micros};
 
-const LOG_TARGET: &str = "quorlock::redis::link::endpoint";
+const LOG_TARGET: &str = "quorlock::redis::settings";
 /// A target of its own lets a process that connects every minute hide the warning.
 const EVICTION_TARGET: &str = "quorlock::eviction";
 

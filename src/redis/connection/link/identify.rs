@@ -24,7 +24,7 @@ use crate::sys::host::random_uuid;
 use crate::sys::log;
 use crate::sys::mutex::lock;
 
-const LOG_TARGET: &str = "quorlock::redis::link::identify";
+const LOG_TARGET: &str = "quorlock::redis";
 
 /// The limit for compare-and-set attempts on the incarnation record. Other clients may write it at the same time.
 const MAX_ATTEMPTS: u32 = 8;

@@ -52,7 +52,7 @@ use crate::sys::mutex;
 use endpoint::Endpoint;
 use time::{ClockSample, ServerTime};
 
-const LOG_TARGET: &str = "quorlock::redis::link";
+const LOG_TARGET: &str = "quorlock::redis";
 
 /// The facts about one connection and its server.
 #[derive(Clone)]

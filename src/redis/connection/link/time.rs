@@ -16,7 +16,7 @@ use crate::sys::clock::{Clock, Moment};
 use crate::sys::mutex::lock;
 use crate::sys::{log, micros};
 
-const LOG_TARGET: &str = "quorlock::redis::link::time";
+const LOG_TARGET: &str = "quorlock::redis";
 
 /// Measures [`Uptime`]. The nodes of a set and their heartbeat share one, so that their times are comparable.
 #[derive(Clone, Debug)]

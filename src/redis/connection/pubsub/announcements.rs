@@ -35,7 +35,7 @@ use crate::redis::wire::stage::Progress;
 use crate::redis::wire::transport::Messages;
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
+const LOG_TARGET: &str = "quorlock::redis";
 
 /// A warning is logged after this many consecutive failures while the connection for locks works.
 const FAILURES_BEFORE_WARNING: u32 = 6;

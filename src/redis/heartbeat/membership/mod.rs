@@ -26,7 +26,7 @@ use crate::redis::config::rules::{Participation, Rules};
 use crate::redis::scripts::client_info;
 use crate::sys::log;
 
-const LOG_TARGET: &str = "quorlock::redis::heartbeat::decide";
+const LOG_TARGET: &str = "quorlock::redis::lists";
 
 /// A node's votes count for this share of the heartbeat period after a successful heartbeat. The rest allows for clocks that run
 /// at different rates.

@@ -80,7 +80,7 @@ async fn lock_has_two_spans_under_callers_span() {
                 r#"DEBUG {acquire} outcome="acquired" attempts=2 wait_ms=_}}: quorlock::acquire: acquired token=_ attempts=2 wait_ms=_"#
             ),
             format!(
-                r#"TRACE {hold}:renew{{outcome="renewed"}}: quorlock::lease::renew: renewed resource="nightly""#
+                r#"TRACE {hold}:renew{{outcome="renewed"}}: quorlock::lease: renewed resource="nightly""#
             ),
             format!(r#"DEBUG {hold}:release{{outcome="released"}}: quorlock::lease: released held_ms=_"#),
         ]
@@ -107,18 +107,18 @@ async fn loss_and_failed_renewals_warn_once() {
     let hold = r#"WARN hold{resource="nightly" token=_}"#;
     let cause = "3 nodes, quorum 2: 1 yes, 2 faulty; node1, node2: not connected: away";
     let failed = format!(
-        r#"{hold}:renew{{outcome="no_quorum"}}: quorlock::lease::renew: renewal failed resource="nightly" yes=1 no=0 faults=2 remaining_ms=_ cause={cause}"#
+        r#"{hold}:renew{{outcome="no_quorum"}}: quorlock::lease: renewal failed resource="nightly" yes=1 no=0 faults=2 remaining_ms=_ cause={cause}"#
     );
     assert_eq!(
         warnings,
         [
             failed.clone(),
             format!(
-                r#"{hold}:renew{{outcome="renewed"}}: quorlock::lease::renew: renewed again resource="nightly""#
+                r#"{hold}:renew{{outcome="renewed"}}: quorlock::lease: renewed again resource="nightly""#
             ),
             failed,
             format!(
-                r#"{hold}: quorlock::lease::state::ending: lease lost resource="nightly" reason="not_renewed" held_ms=_ cause=it expired; the last renewal failed: {cause}"#
+                r#"{hold}: quorlock::lease: lease lost resource="nightly" reason="not_renewed" held_ms=_ cause=it expired; the last renewal failed: {cause}"#
             ),
         ]
     );
