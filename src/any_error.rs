@@ -98,10 +98,10 @@ pub enum Error {
     /// A string is not a valid handle of a detached lease.
     #[error(transparent)]
     NotAHandle(#[from] NotAHandle),
-    /// The nodes could not be declared new, so their [restart guard](crate::docs::glossary) still applies.
+    /// The nodes could not be declared new, so their [restart guard](crate::docs::design::glossary) still applies.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// The [guard window](crate::docs::glossary) was not stored on the nodes.
+    /// The [guard window](crate::docs::design::glossary) was not stored on the nodes.
     #[error(transparent)]
     Window(#[from] WindowError),
     /// The set of nodes was not changed.

@@ -26,12 +26,8 @@ page!(guarantees, "../docs/guarantees.md");
 page!(library, "../docs/library.md");
 page!(one_server, "../docs/one-server.md");
 page!(production, "../docs/production.md");
+page!(tool, "../docs/tool.md");
 page!(troubleshooting, "../docs/troubleshooting.md");
-
-#[doc = text!("../docs/tool.md")]
-pub mod tool {
-    pub use super::reference::tool::*;
-}
 
 /// Pages to look things up in.
 pub mod reference {
@@ -92,14 +88,4 @@ pub mod design {
     page!(testing, "../docs/design/testing.md");
     page!(waiting, "../docs/design/waiting.md");
     page!(walk, "../docs/design/walk.md");
-}
-
-// Other crates' documentation may link to these paths.
-pub use design::{failures, glossary};
-pub use reference::{deployments, development, formats, logging, metrics, moving, stores};
-pub use reference::{tool::recipes, upgrading};
-
-/// Further pages for operators, after [`production`].
-pub mod operating {
-    pub use super::reference::{changing, kubernetes, nodes, restarts};
 }

@@ -60,7 +60,7 @@ pub enum ChangeError {
     /// Concurrent proposers kept pre-empting this one with higher ballots.
     #[error("other processes are changing the set at the same time: stop them, and try again")]
     Outbid,
-    /// A node has a fencing counter or a [completion mark](crate::docs::glossary) in a format that this version can neither copy
+    /// A node has a fencing counter or a [completion mark](crate::docs::design::glossary) in a format that this version can neither copy
     /// nor safely overwrite.
     #[error("the change was not finished, because of {node}: {fault}")]
     UnknownFormat {
@@ -69,7 +69,7 @@ pub enum ChangeError {
         /// A [`Fault::UnknownFormat`].
         fault: Fault,
     },
-    /// A node answers, but its [completion marks](crate::docs::glossary) cannot be read. A forced step stops, because the node
+    /// A node answers, but its [completion marks](crate::docs::design::glossary) cannot be read. A forced step stops, because the node
     /// may have their last copy, and the jobs could run again.
     #[error(
         "the marks of {node} cannot be copied: {fault}; fix that, or stop the node to go on without them"

@@ -23,7 +23,7 @@ pub struct CopiedMarks {
     pub node: Arc<str>,
     /// How many marks the node had before.
     pub found: usize,
-    /// How many [completion marks](crate::docs::glossary) were copied to the node.
+    /// How many [completion marks](crate::docs::design::glossary) were copied to the node.
     pub copied: usize,
     /// Why the node could not be read or written. It may then still lack marks, or have marks that the other nodes lack.
     pub fault: Option<Fault>,

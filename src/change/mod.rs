@@ -3,7 +3,7 @@
 //! The nodes store a *view*: a versioned node list. A change *begins* with a joint view, which has the old list and the new list.
 //! Each lock then needs a quorum of both, as in Raft's joint consensus. Holders copy their keys to the new nodes with their next
 //! renewal. Once all earlier leases have ended, the change *finishes*. Until then it can be undone.
-//! [Operating](crate::docs::operating::changing) has recipes; `docs/design/changes.md` in the repository
+//! [Operating](crate::docs::reference::changing) has recipes; `docs/design/changes.md` in the repository
 //! says why this is sound.
 //!
 //! ```no_run

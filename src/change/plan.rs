@@ -26,7 +26,7 @@ pub struct Plan {
     /// Whether the new list is [pinned](AgreedView::is_pinned): a node that loses its data then stays out until it is
     /// added again.
     pub is_pinned: bool,
-    /// How long until the change can begin, because of the [restart guard](crate::docs::glossary) of new or restarted nodes.
+    /// How long until the change can begin, because of the [restart guard](crate::docs::design::glossary) of new or restarted nodes.
     pub guard_wait: Duration,
     /// How long an added node may still have keys from its last time in the set. This wait overlaps `guard_wait`.
     pub leftover_wait: Duration,

@@ -51,11 +51,11 @@ pub struct Proposer {
 pub enum Step {
     /// The proposer waits this long, until old keys have expired on nodes that join again.
     WaitsForLeftovers(Duration),
-    /// The proposer waits this long, until the [restart guard](crate::docs::glossary) of new or restarted nodes has ended.
+    /// The proposer waits this long, until the [restart guard](crate::docs::design::glossary) of new or restarted nodes has ended.
     WaitsForGuard(Duration),
     /// The nodes have agreed on this [view](AgreedView).
     Decided(Arc<AgreedView>),
-    /// The proposer reads the old nodes' fencing counters, and copies the [completion marks](crate::docs::glossary) to the new
+    /// The proposer reads the old nodes' fencing counters, and copies the [completion marks](crate::docs::design::glossary) to the new
     /// nodes.
     Transfers,
     /// The proposer waits this long, until each earlier lease has ended or is on the new nodes.
@@ -85,7 +85,7 @@ impl Proposer {
     ///
     /// **Only for nodes that are lost for good**, old or new. If they still serve a client, or return with their data, a lock can
     /// have two holders. Tokens rise only if the remaining nodes' clocks are not behind those of the lost ones. The
-    /// [completion marks](crate::docs::glossary) are copied from every node that answers; marks that only the lost nodes had are
+    /// [completion marks](crate::docs::design::glossary) are copied from every node that answers; marks that only the lost nodes had are
     /// gone.
     #[must_use]
     pub fn force(mut self, on: bool) -> Self {
@@ -101,13 +101,13 @@ impl Proposer {
     }
 
     /// Reads the latest node list, and the state of its nodes. On a node that has none yet, stores an
-    /// [incarnation](crate::docs::glossary).
+    /// [incarnation](crate::docs::design::glossary).
     pub async fn survey(&mut self) -> Survey {
         cooperative(self.acceptors.survey(&[])).boxed().await
     }
 
     /// Checks a change to the nodes with these [addresses](crate::NodeConfig::name). Changes nothing, but starts the
-    /// [restart guard](crate::docs::glossary) of new nodes.
+    /// [restart guard](crate::docs::design::glossary) of new nodes.
     ///
     /// # Errors
     /// [`ChangeError`] if the change cannot begin. A change to the same nodes that is under way is no error.
@@ -184,7 +184,7 @@ impl Proposer {
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the resulting
     /// node list.
     ///
-    /// With [force](Self::force), it first copies the [completion marks](crate::docs::glossary) back and waits for leases,
+    /// With [force](Self::force), it first copies the [completion marks](crate::docs::design::glossary) back and waits for leases,
     /// because the change may already have been finished on the lost nodes.
     ///
     /// # Errors

@@ -56,7 +56,7 @@ pub enum InitError {
 /// # Setting up new nodes
 impl Redlock {
     /// Lets new nodes grant locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Connected clients
-    /// follow with their next [heartbeat](crate::docs::glossary).
+    /// follow with their next [heartbeat](crate::docs::design::glossary).
     ///
     /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
     /// get a second holder. The Redis user needs the permission `+scan`.

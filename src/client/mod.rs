@@ -82,7 +82,7 @@ pub struct NodeStatus {
     pub name: Arc<str>,
     /// Whether the node is connected and may vote.
     pub state: NodeState,
-    /// Why the node grants no new locks although it is up, given this client's TTL and [guard window](crate::docs::glossary).
+    /// Why the node grants no new locks although it is up, given this client's TTL and [guard window](crate::docs::design::glossary).
     /// `None` if it grants locks.
     ///
     /// The cause is a recent restart or eviction, in which the node may have lost locks

@@ -208,7 +208,7 @@ impl Redlock {
         cooperative(call).boxed().await
     }
 
-    /// Lists each node's [completion marks](crate::docs::glossary) for a lock's [scheduled work](crate::LockRequest::run_once):
+    /// Lists each node's [completion marks](crate::docs::design::glossary) for a lock's [scheduled work](crate::LockRequest::run_once):
     /// the periods and keys that are done, or have been attempted. Changes nothing. Needs the ACL permission `+scan`, and scans
     /// all keys of each node.
     ///
@@ -248,7 +248,7 @@ impl Redlock {
         cooperative(call).boxed().await
     }
 
-    /// Copies the [completion marks](crate::docs::glossary) under the key prefix to each node that lacks them. Call it after a node has
+    /// Copies the [completion marks](crate::docs::design::glossary) under the key prefix to each node that lacks them. Call it after a node has
     /// lost its data or has got a new server: scheduled work runs again once no node has its mark. The copies expire with the originals.
     /// A node that lacks the stored guard window gets that, too.
     ///

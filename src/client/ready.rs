@@ -23,7 +23,7 @@ use crate::sys::coop::cooperative;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotReady {
-    /// The [restart guard](crate::docs::glossary) lasts longer than the limit.
+    /// The [restart guard](crate::docs::design::glossary) lasts longer than the limit.
     #[error(
         "the nodes grant no locks for another {}, because they are new, restarted or emptied, or have had a failover \
          (restart guard): {advice}",

@@ -16,7 +16,7 @@ use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::window";
 
-/// Why the [guard window](crate::docs::glossary) was not stored on all nodes.
+/// Why the [guard window](crate::docs::design::glossary) was not stored on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WindowError {
@@ -46,7 +46,7 @@ pub enum WindowError {
         /// The addresses in the latest such list.
         list: Vec<Arc<str>>,
     },
-    /// A client may hold locks for longer than the new window. The [restart guard](crate::docs::glossary) was not shortened.
+    /// A client may hold locks for longer than the new window. The [restart guard](crate::docs::design::glossary) was not shortened.
     #[error(
         "a client may hold locks for another {}, which is longer than this window: stop the clients, wait that long, and try again",
         humantime::format_duration(Duration::from_secs(remaining.as_secs() + 1))
@@ -85,7 +85,7 @@ pub(super) struct WindowChange {
 
 /// # The guard window
 impl Redlock {
-    /// Returns the [guard window](crate::docs::glossary) that the nodes store; the shortest, if they disagree. `None` if they, or
+    /// Returns the [guard window](crate::docs::design::glossary) that the nodes store; the shortest, if they disagree. `None` if they, or
     /// the nodes of one partition, store none: each client then uses its own [setting](crate::RedlockBuilder::guard_window).
     pub fn guard_window(&self) -> Option<Duration> {
         let partitions = self.inner.partitions.started();
@@ -93,7 +93,7 @@ impl Redlock {
         stored.min().flatten()
     }
 
-    /// Stores the [guard window](crate::docs::glossary) on all nodes, in whole milliseconds. Within five seconds, each client
+    /// Stores the [guard window](crate::docs::design::glossary) on all nodes, in whole milliseconds. Within five seconds, each client
     /// excludes restarted nodes for that long, and refuses longer TTLs. For operators: use a client that
     /// [observes](crate::RedlockBuilder::observe).
     ///
@@ -117,7 +117,7 @@ impl Redlock {
         cooperative(self.store_window(change)).boxed().await
     }
 
-    /// As `set_guard_window`, but also shortens the [registrations](crate::docs::glossary) of clients with a longer window.
+    /// As `set_guard_window`, but also shortens the [registrations](crate::docs::design::glossary) of clients with a longer window.
     /// **Only if no lock is held for longer than the new window**: such a lock could get a second holder. Nodes that answer
     /// shorten the registrations even if the call fails.
     ///

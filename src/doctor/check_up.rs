@@ -38,7 +38,7 @@ pub struct CheckUp {
     pub nodes: Vec<CheckedNode>,
     /// The findings about each node, in the order of the nodes, then those about the set.
     pub findings: Vec<Finding>,
-    /// The number of [partitions](crate::docs::glossary). Each has equally many nodes, and they follow each other in `nodes`.
+    /// The number of [partitions](crate::docs::design::glossary). Each has equally many nodes, and they follow each other in `nodes`.
     pub partitions: usize,
     /// The kind of deployment. `None` if a server is unsuitable as a node, or none could be examined.
     pub deployment: Option<Deployment>,
@@ -68,7 +68,7 @@ impl CheckUp {
         quorum(self.nodes.len() / self.partitions)
     }
 
-    /// Returns whether a quorum of nodes is reachable in each [partition](crate::docs::glossary).
+    /// Returns whether a quorum of nodes is reachable in each [partition](crate::docs::design::glossary).
     pub fn has_quorum_in_reach(&self) -> bool {
         let mut partitions = self.nodes.chunks(self.nodes.len() / self.partitions);
         partitions.all(|nodes| nodes.iter().filter(|node| node.is_in_reach).count() >= self.quorum())
@@ -79,8 +79,8 @@ impl CheckUp {
 /// clocks, replicas, the list of nodes, locks that never expire. Nodes that do not answer within the connect
 /// timeout are findings.
 ///
-/// Takes a lock with a random name on each node, but stores no [registration](crate::docs::glossary). Like
-/// each client, creates a server's [incarnation](crate::docs::glossary) record if there is none. Also writes
+/// Takes a lock with a random name on each node, but stores no [registration](crate::docs::design::glossary). Like
+/// each client, creates a server's [incarnation](crate::docs::design::glossary) record if there is none. Also writes
 /// keys that expire within ten seconds.
 ///
 /// # Errors

@@ -31,7 +31,7 @@ pub enum AcquireError {
         attempts: u32,
         /// The total duration of the attempts.
         waited: Duration,
-        /// The holder. `None` if there are several, or if the [owner token](crate::docs::glossary) has
+        /// The holder. `None` if there are several, or if the [owner token](crate::docs::design::glossary) has
         /// another format, such as another library's. The holder's description is looked up in the background. After a single
         /// attempt, it may not be known yet: see [`Redlock::identify`](crate::Redlock::identify).
         holder: Option<Holder>,

@@ -45,7 +45,7 @@ pub enum AttachError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// No quorum of nodes confirmed that the lease still holds the lock. The call can be retried until the TTL has
-    /// passed. After a crash, the [restart guard](crate::docs::glossary) may last longer than the lock: the message then says so.
+    /// passed. After a crash, the [restart guard](crate::docs::design::glossary) may last longer than the lock: the message then says so.
     #[error(
         "{}no quorum confirmed that the lock is still held ({}): {}",
         .votes.causes(), .votes.counts(),

@@ -11,7 +11,7 @@ use crate::node::votes::Votes;
 #[non_exhaustive]
 pub enum PeriodError {
     /// Fewer than a quorum of nodes confirmed that this lease holds the lock. Only such nodes can read or write the
-    /// [completion mark](crate::docs::glossary).
+    /// [completion mark](crate::docs::design::glossary).
     #[error(
         "{}no quorum of nodes confirms that this lease holds the lock, so the record of whether this period's work is \
          done could not be read or written: {}",
@@ -21,7 +21,7 @@ pub enum PeriodError {
         /// The nodes' answers.
         votes: Votes,
     },
-    /// A node has a [completion mark](crate::docs::glossary) in a format that this version cannot read, so the work may already
+    /// A node has a [completion mark](crate::docs::design::glossary) in a format that this version cannot read, so the work may already
     /// be done.
     #[error(
         "a node's record of completed work has a format that this version cannot read, so the work may be done \

@@ -20,12 +20,12 @@ pub struct KeyState {
     /// its counter, has had a token from the node.
     pub counter: Option<Counter>,
     /// The end of the last [`Period`](crate::Period) in which the resource's work was done, according to the
-    /// [completion mark](crate::docs::glossary). `None` if there is no mark. Also `None` if the mark is implausibly far ahead of
+    /// [completion mark](crate::docs::design::glossary). `None` if there is no mark. Also `None` if the mark is implausibly far ahead of
     /// this machine's clock: clients ignore such a mark.
     pub done_until: Option<SystemTime>,
     /// The term of the holder, if it is the leader of an [`Election`](crate::Election). Otherwise `None`.
     pub term: Option<FencingToken>,
-    /// The auxiliary keys (fencing counter or table of counters, [completion mark](crate::docs::glossary), or leader's term) that
+    /// The auxiliary keys (fencing counter or table of counters, [completion mark](crate::docs::design::glossary), or leader's term) that
     /// hold data of an [unknown format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
     pub unknown_format: Vec<Arc<str>>,
     /// The lock's queue, if it was read and has not yet been merged into the inspection's waiters.
@@ -227,7 +227,7 @@ impl KeyPage {
     }
 }
 
-/// A [completion mark](crate::docs::glossary) on one node. It may also count the attempts at work that is not done yet.
+/// A [completion mark](crate::docs::design::glossary) on one node. It may also count the attempts at work that is not done yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MarkState {

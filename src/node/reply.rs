@@ -39,7 +39,7 @@ pub enum Reply {
     },
     /// Mark: the key holds the owner token.
     Mark {
-        /// The [completion mark](crate::docs::glossary) that is there now. `None` if there is none. For an
+        /// The [completion mark](crate::docs::design::glossary) that is there now. `None` if there is none. For an
         /// [`Occurrence`](crate::Occurrence) with a mark of its own, the length is the time until the mark expires.
         mark: Option<DoneMark>,
     },

@@ -108,7 +108,7 @@ pub enum ConfigError {
         /// The given value.
         ttl: Duration,
     },
-    /// The TTL is longer than the client's [guard window](crate::docs::glossary). A node that has lost the
+    /// The TTL is longer than the client's [guard window](crate::docs::design::glossary). A node that has lost the
     /// lock could grant it again while it is still held.
     #[error(
         "a TTL of {ttl:?} is longer than the guard window of {window:?} (how long a restarted node waits before it \
@@ -121,7 +121,7 @@ pub enum ConfigError {
         /// The longest allowed TTL.
         window: Duration,
     },
-    /// The TTL is longer than the [guard window](crate::docs::glossary) that the nodes store.
+    /// The TTL is longer than the [guard window](crate::docs::design::glossary) that the nodes store.
     #[error(
         "a TTL of {ttl:?} is longer than the set's guard window of {window:?} (how long a restarted node waits before \
          it grants locks). {}",
@@ -134,7 +134,7 @@ pub enum ConfigError {
         /// The longest allowed TTL, as stored on the nodes.
         window: Duration,
     },
-    /// A TTL was shortened to the [guard window](crate::docs::glossary), but the call relies on the full TTL.
+    /// A TTL was shortened to the [guard window](crate::docs::design::glossary), but the call relies on the full TTL.
     #[error(
         "{relying} relies on the TTL of {ttl:?}, which was shortened to {window:?}, because no TTL may exceed the \
          guard window (how long a restarted node waits before it grants locks): {}{}",
@@ -224,7 +224,7 @@ pub enum ConfigError {
         /// The shortest retention: ten TTLs, or 5 s if that is more.
         least: Duration,
     },
-    /// The [guard window](crate::docs::glossary) is out of bounds.
+    /// The [guard window](crate::docs::design::glossary) is out of bounds.
     #[error(
         "a guard window of {window:?} is out of bounds: use at most 365 days, even if the restart guard is off"
     )]

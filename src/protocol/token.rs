@@ -35,7 +35,7 @@ pub struct FencingToken(NonZeroU64);
 ///
 /// It is larger than the [`FencingToken`] of every earlier writer, and smaller than that of every later one, under the conditions
 /// of those tokens. Readers that hold the lock together have tokens in any order.
-/// [`docs::stores`](crate::docs::stores#readers) shows how a store checks them.
+/// [`docs::reference::stores`](crate::docs::reference::stores#readers) shows how a store checks them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(transparent))]

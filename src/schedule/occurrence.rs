@@ -158,7 +158,7 @@ pub enum Doubt {
 
 impl Occurrence {
     /// Returns the occurrence that a scheduler calls `key`, such as its scheduled time or the number of a pipeline. No clock
-    /// plays a part. Nodes keep its [completion mark](crate::docs::glossary) for `remember`; after that, the same key counts as
+    /// plays a part. Nodes keep its [completion mark](crate::docs::design::glossary) for `remember`; after that, the same key counts as
     /// new.
     ///
     /// The key may be any text, such as the ID of an event, and is not trimmed. A key of more than 200 bytes is stored as its SHA-1

@@ -102,7 +102,7 @@ impl RedlockBuilder {
     /// call with a shorter limit. If no quorum comes up, a warning is logged. Acquires then fail with
     /// [`AcquireError::NoQuorum`] until enough nodes are reachable.
     ///
-    /// A request that is made before any node has answered cannot know the [guard window](crate::docs::glossary) that the nodes
+    /// A request that is made before any node has answered cannot know the [guard window](crate::docs::design::glossary) that the nodes
     /// [store](Redlock::set_guard_window). If they store one, give the builder the same [`guard_window`](Self::guard_window).
     ///
     /// # Errors
@@ -154,7 +154,7 @@ impl RedlockBuilder {
         }
         let (count, limits) = (books.len(), self.limits());
         let client = settings.client.id;
-        let successor = self.successor(&runtime, client);
+        let second_client = self.second_client(&runtime, client);
         let dialler = Dialler {
             shared: SharedBySlots::new(&books[0], &settings, self.last_polls),
             books,
@@ -200,7 +200,7 @@ impl RedlockBuilder {
             self.defaults.into_client_defaults(),
             first,
             partitions,
-            match successor {
+            match second_client {
                 Some(connect) => monitored_leases(&runtime, connect, self.max_stall),
                 None => Arc::new(Leases::new(None, self.max_stall)),
             },

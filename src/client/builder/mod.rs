@@ -8,7 +8,7 @@
 //! * `replicas.rs`: tells a replica from an address with several servers.
 //! * `guard_choice.rs`: decides from the builder and the URLs whether the restart guard is on.
 //! * `environment.rs`: reads the `QUORLOCK_*` environment variables.
-//! * `successor.rs`: creates the second client, which rescues leases from a stalled runtime.
+//! * `second_client.rs`: creates the second client, which rescues leases from a stalled runtime.
 //! * `url_list.rs`: splits a string into URLs.
 //! * `typed.rs`: parses booleans, durations and paths as users type them.
 
@@ -23,7 +23,7 @@ mod dialler;
 mod guard_choice;
 mod quorum_wait;
 mod replicas;
-mod successor;
+mod second_client;
 pub mod typed;
 pub(crate) mod url_list;
 
@@ -266,7 +266,7 @@ impl RedlockBuilder {
         self.defaults.restart_guard
     }
 
-    /// Sets how long the [restart guard](Self::restart_guard) excludes a node. The [heartbeat](crate::docs::glossary) period is
+    /// Sets how long the [restart guard](Self::restart_guard) excludes a node. The [heartbeat](crate::docs::design::glossary) period is
     /// added to that time: a sixth of the window, from 0.5 to 5 s. Default 30 s.
     ///
     /// The window must cover the longest TTL that *any* client uses on these nodes, so a longer TTL is
@@ -336,7 +336,7 @@ impl RedlockBuilder {
     ///
     /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as
     /// down for the first calls. So `connect` does not report if that node is misconfigured,
-    /// [`run_once`](crate::LockRequest::run_once) does not see its [completion marks](crate::docs::glossary), and it gets a
+    /// [`run_once`](crate::LockRequest::run_once) does not see its [completion marks](crate::docs::design::glossary), and it gets a
     /// lock's key only with the first [renewal](crate::LeaseHandle::extend). While two nodes are still
     /// connecting, a stale entry on another node can make a single attempt report that a semaphore is full,
     /// although its last permit is free.
@@ -361,7 +361,7 @@ impl RedlockBuilder {
     /// default, because each reply then has to wake another thread.
     ///
     /// Turn it on if the client must outlive its first runtime, as in a `static` that several `#[tokio::test]`s share. Renewals do
-    /// not need it: if the runtime is blocked or ends, a thread takes the leases over anyway, but has to open new connections first.
+    /// not need it: if the runtime is blocked or ends, a second client rescues the leases anyway, but has to open new connections first.
     /// The client's own thread ends with the last clone and lease. It does not follow a paused tokio clock.
     pub fn own_thread(mut self, on: bool) -> Self {
         self.has_own_thread = on;
@@ -378,7 +378,7 @@ impl RedlockBuilder {
     /// * The work of `run`, `lead` or a similar call does not yield, as in a deadlock or in `block_in_place`. That affects
     ///   the leases of this call, even if other threads could renew them.
     ///
-    /// At the limit, each of those leases that has a [watchdog](crate::docs::glossary) is
+    /// At the limit, each of those leases that has a [watchdog](crate::docs::design::glossary) is
     /// [lost](crate::LossReason::Stalled): its cancellation token fires, and its renewals stop. Its keys stay, so the
     /// next holder gets the lock within a TTL. **Work that is still running then has a rival**, so choose a limit
     /// well above the longest time for which your program blocks. Run longer work with the lease's
@@ -488,8 +488,8 @@ impl RedlockBuilder {
     }
 
     /// Connects only to inspect nodes and locks, and to break locks. The client acquires no locks. It stores no
-    /// [registration](crate::docs::glossary), so its list of nodes cannot conflict with other clients' lists. If it is the first
-    /// client to connect to a node, it still writes the node's [incarnation](crate::docs::glossary), which starts the
+    /// [registration](crate::docs::design::glossary), so its list of nodes cannot conflict with other clients' lists. If it is the first
+    /// client to connect to a node, it still writes the node's [incarnation](crate::docs::design::glossary), which starts the
     /// [restart guard](Self::restart_guard). It also merges the registrations of ended clients, if a node has over a hundred.
     pub fn observe(mut self) -> Self {
         self.participation = Participation::Observer;

@@ -29,7 +29,7 @@ pub struct Inspection {
     /// The readers, permit holders and waiting writers whose entries are on a quorum of nodes, sorted by [`Share`].
     /// Empty for a lock with a single [`owner`](Self::owner).
     pub sharers: Vec<Sharer>,
-    /// The clients that a quorum of nodes has in the lock's [queue](crate::docs::glossary), oldest first. Empty if the queue
+    /// The clients that a quorum of nodes has in the lock's [queue](crate::docs::design::glossary), oldest first. Empty if the queue
     /// cannot be read. Other libraries wait outside the queue.
     ///
     /// Only the oldest ten come with their [descriptions](Holder::info). [`identify`](crate::Redlock::identify) looks up the others.
@@ -91,7 +91,7 @@ pub enum LockStatus {
     /// acquire has left keys behind, which will expire or be deleted.
     Partial,
     /// The lock may be held: too many nodes have not answered, or may have lost a holder's key, as in their
-    /// [restart guard](crate::docs::glossary).
+    /// [restart guard](crate::docs::design::glossary).
     Unknown,
 }
 
@@ -106,7 +106,7 @@ impl fmt::Display for LockStatus {
     }
 }
 
-/// A client in a lock's [queue](crate::docs::glossary). It stands for all of that client's tasks that wait with the same options.
+/// A client in a lock's [queue](crate::docs::design::glossary). It stands for all of that client's tasks that wait with the same options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiter {
@@ -245,12 +245,12 @@ impl Inspection {
     }
 
     /// Returns the end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if no node has a
-    /// [completion mark](crate::docs::glossary).
+    /// [completion mark](crate::docs::design::glossary).
     pub fn done_until(&self) -> Option<SystemTime> {
         self.states().filter_map(|state| state.done_until).max()
     }
 
-    /// Returns [`Fault::UnknownFormat`] if a node has a fencing counter, a [completion mark](crate::docs::glossary) or a leader's
+    /// Returns [`Fault::UnknownFormat`] if a node has a fencing counter, a [completion mark](crate::docs::design::glossary) or a leader's
     /// term that this version cannot read. Then [`counter`](Self::counter) and [`done_until`](Self::done_until) may be
     /// incomplete.
     pub fn unknown_format(&self) -> Option<Fault> {

@@ -10,13 +10,13 @@ use crate::node::votes::Votes;
 use crate::node::{Fault, MarkState};
 use crate::sys::join::join_all;
 
-/// The [completion marks](crate::docs::glossary) of one lock on one node. Returned by [`Redlock::marks`](crate::Redlock::marks).
+/// The [completion marks](crate::docs::design::glossary) of one lock on one node. Returned by [`Redlock::marks`](crate::Redlock::marks).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeMarks {
     /// The node's name: an address without credentials.
     pub node: Arc<str>,
-    /// The [completion marks](crate::docs::glossary), in the order of their names, or why they are unknown.
+    /// The [completion marks](crate::docs::design::glossary), in the order of their names, or why they are unknown.
     pub marks: Result<Vec<MarkState>, Fault>,
 }
 

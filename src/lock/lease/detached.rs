@@ -45,7 +45,7 @@ const LINE_ENDS: [char; 2] = ['\r', '\n'];
 ///
 /// # Limits
 /// The handle of a lease with a [`min_hold`](crate::LockRequest::min_hold) that is not over, or with a
-/// [`max_hold`](crate::LockRequest::max_hold), begins with `v2:`. Version 0.2 cannot read it. Both limits are moments of the
+/// [`max_hold`](crate::LockRequest::max_hold), begins with `v2:`. Both limits are moments of the
 /// nodes' clocks, so the clocks of the clients play no part. A limit may be off by as much as the nodes' clocks differ, or are set
 /// meanwhile.
 ///

@@ -70,7 +70,7 @@ const LOG_TARGET: &str = "quorlock::lease";
 /// A lock that is held, until it is released, dropped or lost.
 ///
 /// It is a *lease*: it ends by itself at its [`deadline`](LeaseHandle::deadline), whether this process notices or not. By default
-/// a [watchdog](crate::docs::glossary) renews it every third of its TTL. When [`check`](LeaseHandle::check) fails or
+/// a [watchdog](crate::docs::design::glossary) renews it every third of its TTL. When [`check`](LeaseHandle::check) fails or
 /// [`lost`](LeaseHandle::lost) returns, stop the protected work, and *then* drop the lease: its remaining keys keep
 /// other clients out meanwhile. Where it matters, let the protected store check the fencing token as well.
 ///
@@ -188,7 +188,7 @@ impl Lease {
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     ///
     /// # Errors
-    /// [`ConfigError::ShortenedTtl`] if the [guard window](crate::docs::glossary) has
+    /// [`ConfigError::ShortenedTtl`] if the [guard window](crate::docs::design::glossary) has
     /// [shortened the TTL](crate::LockRequest::ttl), so that the lock would end earlier than the caller expects. The lock is
     /// left to expire.
     #[doc(alias = "detach")]
@@ -356,7 +356,7 @@ impl LeaseHandle {
     /// a renewal or an extension. Never returns if the lease is released or dropped first.
     ///
     /// An operator can [delete the lock by force](crate::Redlock::break_lock). A lease that has a
-    /// [watchdog](crate::docs::glossary) and a TTL above three seconds, and is at least a second old, hears of that at once, by
+    /// [watchdog](crate::docs::design::glossary) and a TTL above three seconds, and is at least a second old, hears of that at once, by
     /// pub/sub. Any other lease finds out at its next renewal or extension.
     ///
     /// ```no_run
@@ -389,7 +389,7 @@ impl LeaseHandle {
 
     /// Waits until the lease is lost *or has no more than `lead` left*: time to stop the work while the lock is still held.
     ///
-    /// With a [watchdog](crate::docs::glossary), a lease that is renewed in time always has about 60 % of its TTL left. With a
+    /// With a [watchdog](crate::docs::design::glossary), a lease that is renewed in time always has about 60 % of its TTL left. With a
     /// longer `lead`, this returns although nothing is wrong.
     ///
     /// # Cancel safety
@@ -400,7 +400,7 @@ impl LeaseHandle {
 
     /// Asks all nodes to keep the lock for a full TTL from now. Returns the time until the new deadline.
     ///
-    /// Not needed with a [watchdog](crate::docs::glossary). Never shortens a lease. For a longer TTL, call
+    /// Not needed with a [watchdog](crate::docs::design::glossary). Never shortens a lease. For a longer TTL, call
     /// [`extend_with_ttl`](Self::extend_with_ttl).
     ///
     /// # Errors
@@ -434,7 +434,7 @@ impl LeaseHandle {
     ///
     /// # Errors
     /// As [`extend`](Self::extend). [`ExtendError::Config`] if the TTL is out of bounds, longer than the present
-    /// [guard window](crate::docs::glossary), or too long for the lease's retention. The TTL is never shortened to fit, even with a watchdog.
+    /// [guard window](crate::docs::design::glossary), or too long for the lease's retention. The TTL is never shortened to fit, even with a watchdog.
     ///
     /// # Cancel safety
     /// Cancel safe: nodes may extend, but the deadline moves only once a quorum has confirmed.

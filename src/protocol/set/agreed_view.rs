@@ -106,7 +106,7 @@ impl AgreedView {
     }
 
     /// Returns whether a member that loses its data stays out until a change admits it again. Otherwise it returns by itself,
-    /// after its [restart guard](crate::docs::glossary).
+    /// after its [restart guard](crate::docs::design::glossary).
     pub fn is_pinned(&self) -> bool {
         self.members.is_pinned
     }

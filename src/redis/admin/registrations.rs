@@ -80,7 +80,7 @@ impl Registrations {
 pub struct NodeList {
     /// The addresses in the list, as its clients write them.
     pub nodes: Vec<Arc<str>>,
-    /// The number of its [partition](crate::docs::deployments#partitions), from zero.
+    /// The number of its [partition](crate::docs::reference::deployments#partitions), from zero.
     pub partition: usize,
     /// How long the list counts as in use, unless a client confirms it again.
     pub remaining: Duration,
@@ -88,7 +88,7 @@ pub struct NodeList {
     pub registered_on: Vec<Arc<str>>,
     /// The clients that use it: executable, host, process id. [`unlisted`](Registrations::unlisted) nodes contribute none.
     pub clients: Vec<Arc<str>>,
-    /// The [guard window](crate::docs::glossary) of each of these clients, in the same order. `None` for a client that is
+    /// The [guard window](crate::docs::design::glossary) of each of these clients, in the same order. `None` for a client that is
     /// anonymous.
     pub windows: Vec<Option<Duration>>,
 }

@@ -101,14 +101,14 @@ impl Claim {
     }
 
     /// Returns a claim on the same keys for the second client, which rescues the lease (L10).
-    pub(crate) fn successor(
+    pub(crate) fn for_second_client(
         &self,
         context: &Context,
         cleanup: &Cleanup,
         settings: &LockSettings,
     ) -> Box<Claim> {
         let mut claim = Claim::new(
-            self.requester.successor(context, cleanup, settings),
+            self.requester.for_second_client(context, cleanup, settings),
             Claimant::Owner,
         );
         claim.keep_until = self.keep_until;

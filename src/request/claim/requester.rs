@@ -176,28 +176,28 @@ impl Requester {
     }
 
     /// Returns a requester for the same keys through another client, which learns what this client knows of them (L13).
-    pub(super) fn successor(
+    pub(super) fn for_second_client(
         &self,
         context: &Context,
         cleanup: &Cleanup,
         settings: &LockSettings,
     ) -> Requester {
         let (key, owner) = (self.key().clone(), self.owner());
-        let successor = Requester {
+        let second = Requester {
             token: self.token,
             started: self.started,
             ..Requester::new(context, cleanup, key, owner, settings, Instant::now())
         };
         for node in self.nodes.iter() {
             let key = self.tracked.update(NodeId::of(node), KeyMachine::hand_over);
-            if let Some(same) = successor.nodes.iter().find(|other| other.name() == node.name()) {
-                successor.tracked.update(NodeId::of(same), |own| *own = key);
+            if let Some(same) = second.nodes.iter().find(|other| other.name() == node.name()) {
+                second.tracked.update(NodeId::of(same), |own| *own = key);
             }
         }
         let may_be_broken = self.tracked.lock().may_be_broken;
-        successor.tracked.lock().may_be_broken = may_be_broken;
-        successor.assume_set();
-        successor
+        second.tracked.lock().may_be_broken = may_be_broken;
+        second.assume_set();
+        second
     }
 
     /// Returns the numbers of the nodes that have the key, or may still set it.

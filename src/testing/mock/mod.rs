@@ -22,9 +22,9 @@
 //! ```
 //!
 //! After a [restart](Mock::restart_all) or a [flush](Mock::flush_all), the nodes are in their
-//! [restart guard](crate::docs::glossary), as with real servers. New nodes skip that wait. The periods of
+//! [restart guard](crate::docs::design::glossary), as with real servers. New nodes skip that wait. The periods of
 //! [`run_once_per`](crate::LockRequest::run_once_per) go by [the mock's clock](Mock::now), so a test can sleep through days.
-//! Calls that change the node set or its [guard window](crate::docs::glossary) fail.
+//! Calls that change the node set or its [guard window](crate::docs::design::glossary) fail.
 //!
 //! The mock runs the same Lua as Redis, so it conflicts with mlua's features for versions other than `lua51`.
 
@@ -256,15 +256,15 @@ impl Mock {
     }
 
     /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases stay held, but the nodes grant no new locks during their
-    /// [restart guard](crate::docs::glossary).
+    /// [restart guard](crate::docs::design::glossary).
     pub fn restart_all(&self) {
         for node in self.nodes() {
             node.restart();
         }
     }
 
-    /// [Flushes](NodeSwitch::flush) all nodes. Leases are lost, and so are the [completion marks](crate::docs::glossary). The
-    /// nodes grant no new locks during their [restart guard](crate::docs::glossary).
+    /// [Flushes](NodeSwitch::flush) all nodes. Leases are lost, and so are the [completion marks](crate::docs::design::glossary). The
+    /// nodes grant no new locks during their [restart guard](crate::docs::design::glossary).
     pub fn flush_all(&self) {
         for node in self.nodes() {
             node.flush();

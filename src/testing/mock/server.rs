@@ -24,7 +24,7 @@ thread_local! {
     static DELETING_MARK: mlua::Result<Runner> = Runner::new(DELETE_MARK.text());
 }
 
-/// Runs the lock script once for a batch of requests. If the server's [incarnation](crate::docs::glossary) is not `incarnation`,
+/// Runs the lock script once for a batch of requests. If the server's [incarnation](crate::docs::design::glossary) is not `incarnation`,
 /// the script executes only deletions.
 pub fn run(
     keyspace: &mut Keyspace,

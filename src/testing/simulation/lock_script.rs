@@ -42,15 +42,15 @@ pub fn with_values(code: &str) -> String {
     names::replace_names(code)
 }
 
-/// The [incarnation](crate::docs::glossary) that a client expects of a server.
+/// The [incarnation](crate::docs::design::glossary) that a client expects of a server.
 #[derive(Clone, Debug)]
 pub struct Incarnation(Target, Guard);
 
 impl Incarnation {
-    /// Parses an [incarnation](crate::docs::glossary) record. `None` if the text is not one.
+    /// Parses an [incarnation](crate::docs::design::glossary) record. `None` if the text is not one.
     ///
     /// For `heartbeat_period` after the incarnation's start, the server confirms no renewal, unless the request opts out of the
-    /// [restart guard](crate::docs::glossary).
+    /// [restart guard](crate::docs::design::glossary).
     pub fn of(record: &str, heartbeat_period: Duration) -> Option<Incarnation> {
         let record: Record = record.parse().ok()?;
         let guard = Guard {
@@ -65,14 +65,14 @@ impl Incarnation {
         self.0.record.id
     }
 
-    /// Returns the error if the node is still in its [restart guard](crate::docs::glossary) at `now`. `window` is the client's
-    /// [guard window](crate::docs::glossary). `None` if the node grants locks.
+    /// Returns the error if the node is still in its [restart guard](crate::docs::design::glossary) at `now`. `window` is the client's
+    /// [guard window](crate::docs::design::glossary). `None` if the node grants locks.
     pub fn left_out(&self, window: Option<Duration>, now: i64) -> Option<Fault> {
         let Incarnation(target, guard) = self;
         target.too_early(guard, guard.locks_from(&target.record, window), now)
     }
 
-    /// Returns the [incarnation](crate::docs::glossary) record after a restart at `now` that has lost no data. `run_id` names the
+    /// Returns the [incarnation](crate::docs::design::glossary) record after a restart at `now` that has lost no data. `run_id` names the
     /// new process.
     pub fn record_after_restart(&self, run_id: &str, now: i64) -> Option<String> {
         let process = Process {
@@ -88,7 +88,7 @@ impl Incarnation {
     }
 }
 
-/// Returns the record of an [incarnation](crate::docs::glossary) that begins at `since`, in microseconds of the node's clock.
+/// Returns the record of an [incarnation](crate::docs::design::glossary) that begins at `since`, in microseconds of the node's clock.
 pub fn record(id: u128, since: i64) -> String {
     let process = Process {
         epoch: None,
@@ -103,7 +103,7 @@ pub fn installed_view(state: &str) -> Option<Arc<AgreedView>> {
     Acceptor::decode(state)?.view
 }
 
-/// Returns the key of the [incarnation](crate::docs::glossary) record.
+/// Returns the key of the [incarnation](crate::docs::design::glossary) record.
 pub fn record_key() -> String {
     format!("{PREFIX}{RECORD_SUFFIX}")
 }

@@ -82,13 +82,13 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns why the node would reject an acquire now although it is connected, or `None` if it would not. `guard` is the
-    /// [guard window](crate::docs::glossary): a node that has restarted within that time returns [`Fault::Restarted`].
+    /// [guard window](crate::docs::design::glossary): a node that has restarted within that time returns [`Fault::Restarted`].
     fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
         let _ = guard;
         None
     }
 
-    /// Returns whether the node only lacks a new connection or the next [heartbeat](crate::docs::glossary), so that a failed
+    /// Returns whether the node only lacks a new connection or the next [heartbeat](crate::docs::design::glossary), so that a failed
     /// request is worth retrying soon.
     fn is_recovering(&self) -> bool {
         false
@@ -106,7 +106,7 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         0
     }
 
-    /// Returns the node's [incarnation](crate::docs::glossary). `None` if it was never connected.
+    /// Returns the node's [incarnation](crate::docs::design::glossary). `None` if it was never connected.
     fn memory(&self) -> Option<IncarnationId> {
         None
     }

@@ -97,7 +97,7 @@ pub enum Action {
         /// How to count the grant. The key and its counter change in one step. `None` counts nothing.
         fencing: Option<Fencing>,
         /// A node that started within this time (plus up to 5 s) may have lost a held lock, so it answers [`Fault::Restarted`].
-        /// `None` turns the [restart guard](crate::docs::glossary) off.
+        /// `None` turns the [restart guard](crate::docs::design::glossary) off.
         guard: Option<Duration>,
     },
     /// Repair a lease that a quorum of other nodes is known to hold: set the key to the owner token if it is free. This is not a grant,
@@ -133,7 +133,7 @@ pub enum Action {
     /// Return the completion mark, which names the last period in which the resource's work was done. A node sets a mark, or replies
     /// that it has none, only if its key holds the owner token.
     Mark {
-        /// The [completion mark](crate::docs::glossary) to store first. `None` only reads.
+        /// The [completion mark](crate::docs::design::glossary) to store first. `None` only reads.
         set: Option<SetMark>,
     },
     /// If the key holds the owner token, store the holder's term for observers. Announce it, unless it was stored already.

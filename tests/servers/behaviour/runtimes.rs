@@ -239,7 +239,7 @@ async fn calls_fail_after_runtime_ends(world: &World) {
                 }
                 let ran = lock().run(|_| async {}).await;
                 assert!(matches!(ran, Err(RunError::Acquire(AcquireError::RuntimeEnded))));
-                // A second client takes the leases over (L10).
+                // A second client rescues the leases (L10).
                 extended.extend().await.unwrap();
                 assert_eq!(released.release().await, ReleaseOutcome::Released);
                 assert!(lost.cancellation_token().is_cancelled());

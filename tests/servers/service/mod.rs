@@ -12,7 +12,7 @@ mod logs;
 mod max_stall;
 mod minority;
 mod restarts;
+mod second_client;
 mod shutdown;
-mod successor;
 mod thread_locals;
 mod work;

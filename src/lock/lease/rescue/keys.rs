@@ -39,7 +39,7 @@ impl Keys {
     ) {
         let (context, cleanup) = second.partition(resource);
         let hold = Hold {
-            claim: self.hold.successor(context, cleanup, settings),
+            claim: self.hold.for_second_client(context, cleanup, settings),
             waiters: None,
         };
         self.former = Some(Box::new(Former {

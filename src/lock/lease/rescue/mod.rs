@@ -8,7 +8,7 @@
 //! | `clients.rs` | the two clients of a lease |
 //! | `keys.rs` | the two clients' claims on the keys of a lease |
 //!
-//! `src/client/builder/successor.rs` creates the second client.
+//! `src/client/builder/second_client.rs` creates the second client.
 
 pub(crate) mod clients;
 pub(super) mod keys;

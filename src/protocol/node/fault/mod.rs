@@ -95,7 +95,7 @@ pub enum Fault {
         /// What the client can do instead of changing the server, if anything.
         advice: Option<Advice>,
     },
-    /// The TTL is longer than the [guard window](crate::docs::glossary) that the nodes store. A restarted node waits only about
+    /// The TTL is longer than the [guard window](crate::docs::design::glossary) that the nodes store. A restarted node waits only about
     /// that long, so it could grant the lock again while it is still held. The vote does not count.
     #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no TTL may be \
          longer: a lease that is renewed can use a shorter TTL; otherwise raise the window with `quorlock window` for this key \
@@ -109,11 +109,11 @@ pub enum Fault {
     #[error("was flushed or replaced, so it may have lost locks")]
     OtherMemory,
     /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous data.
-    /// Until that client's [registration](crate::docs::glossary) expires, this node neither grants nor renews locks.
+    /// Until that client's [registration](crate::docs::design::glossary) expires, this node neither grants nor renews locks.
     #[error("another client may rely on what was stored here before the server was restarted, emptied or swapped for \
          another server, as in a failover: the node grants no locks for another {} at least (restart guard){}", seconds(*remaining), long_wait_advice(*remaining))]
     Replaced {
-        /// The time until the other client's [registration](crate::docs::glossary) expires, unless that client renews it.
+        /// The time until the other client's [registration](crate::docs::design::glossary) expires, unless that client renews it.
         remaining: Duration,
     },
     /// No client has used this list of nodes before, and some of its nodes have not answered yet. They may report a
@@ -124,7 +124,7 @@ pub enum Fault {
         /// The time until the node grants locks.
         remaining: Duration,
     },
-    /// This node has not confirmed the client's [registration](crate::docs::glossary) yet, or not recently enough, so its vote
+    /// This node has not confirmed the client's [registration](crate::docs::design::glossary) yet, or not recently enough, so its vote
     /// does not count. Nothing was sent, or only a request that needs no vote.
     #[error(
         "this client's list of nodes is not registered there yet, so the node's vote does not count until the next \
@@ -228,7 +228,7 @@ pub enum Fault {
     /// The server is a cluster node, and its cluster is down.
     #[error("the server's Redis Cluster is down (CLUSTERDOWN)")]
     ClusterDown,
-    /// A cluster stores its number of [partitions](crate::docs::deployments#partitions) in three fixed hash slots, the
+    /// A cluster stores its number of [partitions](crate::docs::reference::deployments#partitions) in three fixed hash slots, the
     /// metadata slots. Fewer than two of them have confirmed this client's number.
     #[error(
         "no locks are granted until two of the three metadata slots (the hash slots that store the number of partitions) \

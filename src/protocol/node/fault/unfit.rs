@@ -59,7 +59,7 @@ pub enum Unfit {
         /// The seed's address.
         seed: Arc<str>,
     },
-    /// The cluster's locks are spread over another number of [partitions](crate::docs::deployments#partitions).
+    /// The cluster's locks are spread over another number of [partitions](crate::docs::reference::deployments#partitions).
     #[error(
         "this key prefix has partitions={stored} on the cluster, and the URL means partitions={own}: write partitions={stored} in \
          the URL"
@@ -93,7 +93,7 @@ pub enum Unfit {
         /// The version that the server reports.
         version: Arc<str>,
     },
-    /// The key for the node's [incarnation](crate::docs::glossary) record holds other data.
+    /// The key for the node's [incarnation](crate::docs::design::glossary) record holds other data.
     #[error(
         "the key {key:?} holds other data than quorlock's identity record for this node: it is from a later version of quorlock or from another program; \
          upgrade this client, or give all clients another key prefix"

@@ -34,9 +34,9 @@ use crate::redis::wire::tls::{TlsClient, TlsError, TlsOptions};
 /// | `redis://[::1]:6379` | IPv6 |
 /// | `rediss://host:6380` | TLS (feature `tls` or `tls-aws-lc`); also `valkeys://` |
 /// | `redis+unix:///run/redis.sock?db=1&username=u&password=p` | also `unix://`, and `user` and `pass` |
-/// | `redis-sentinel://a:26379?sentinelServiceName=NAME&node=b:26379` | a [Sentinel group](crate::docs::deployments#a-sentinel-group); `rediss-sentinel://` for TLS |
-/// | `redis-cluster://a:6379?node=b:6379` | a [cluster](crate::docs::deployments#a-cluster), which is a whole set; `rediss-cluster://` for TLS |
-/// | `redis-cluster://a:6379?partitions=4` | the same, with the names spread over [partitions](crate::docs::deployments#partitions) |
+/// | `redis-sentinel://a:26379?sentinelServiceName=NAME&node=b:26379` | a [Sentinel group](crate::docs::reference::deployments#a-sentinel-group); `rediss-sentinel://` for TLS |
+/// | `redis-cluster://a:6379?node=b:6379` | a [cluster](crate::docs::reference::deployments#a-cluster), which is a whole set; `rediss-cluster://` for TLS |
+/// | `redis-cluster://a:6379?partitions=4` | the same, with the names spread over [partitions](crate::docs::reference::deployments#partitions) |
 /// | `redis://localhost?restart_guard=off` | a server for tests, or for locks that only save duplicate work: no [restart guard](crate::RedlockBuilder::restart_guard). Every form has this parameter; its other value is `on` |
 ///
 /// Every form also accepts redis-rs's parameter `protocol` (`2`, `3`, `resp2` or `resp3`), which has no effect.
@@ -185,7 +185,7 @@ impl NodeConfig {
     /// end, and no lock is granted until another replica has joined.
     ///
     /// This costs a connection, a second round trip to the master, and one to its replicas. The ACL user needs `+wait`.
-    /// [The manual](crate::docs::deployments#one-master-with-replicas) explains what this guarantees.
+    /// [The manual](crate::docs::reference::deployments#one-master-with-replicas) explains what this guarantees.
     ///
     /// ```no_run
     /// # use {quorlock::{NodeConfig, Redlock}, std::time::Duration};
@@ -356,7 +356,7 @@ impl NodeConfig {
             .collect()
     }
 
-    /// Returns the number of [partitions](crate::docs::deployments#partitions) of a cluster. Other nodes have one.
+    /// Returns the number of [partitions](crate::docs::reference::deployments#partitions) of a cluster. Other nodes have one.
     pub fn partitions(&self) -> usize {
         self.partitions
     }

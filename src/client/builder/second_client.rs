@@ -16,24 +16,24 @@ use crate::request::context::Context;
 use crate::sys::join::join_all;
 use crate::sys::runtime::Runtime;
 
-struct Successor(Redlock);
+struct RescuingClient(Redlock);
 
 impl RedlockBuilder {
     /// Returns how to start a second client for the client `first`. `None` if that client needs none.
-    pub(super) fn successor(&self, runtime: &Runtime, first: ClientId) -> Option<Connect> {
-        let template = runtime.may_stall().then(|| self.for_successor())?;
+    pub(super) fn second_client(&self, runtime: &Runtime, first: ClientId) -> Option<Connect> {
+        let template = runtime.may_stall().then(|| self.for_second_client())?;
         Some(Box::new(move || {
-            let client = template.for_successor().connect_lazy().ok()?;
+            let client = template.for_second_client().connect_lazy().ok()?;
             let context = &client.inner.context;
             let keep_name = keep_description(client.clone(), first, template.defaults.own_window());
             context
                 .runtime
                 .spawn(context.closed.clone().run_until_cancelled_owned(keep_name));
-            Some(Arc::new(Successor(client)))
+            Some(Arc::new(RescuingClient(client)))
         }))
     }
 
-    fn for_successor(&self) -> RedlockBuilder {
+    fn for_second_client(&self) -> RedlockBuilder {
         let mark = |node: Result<NodeConfig, _>| node.map(NodeConfig::for_second_client);
         RedlockBuilder {
             nodes: self.nodes.iter().cloned().map(mark).collect(),
@@ -71,14 +71,14 @@ async fn keep_description(client: Redlock, first: ClientId, window: Duration) {
     }
 }
 
-impl SecondClient for Successor {
+impl SecondClient for RescuingClient {
     fn partition(&self, resource: &str) -> (&Context, &Cleanup) {
         let partition = self.0.inner.partitions.of(resource);
         (&partition.context, &partition.cleanup)
     }
 }
 
-impl Drop for Successor {
+impl Drop for RescuingClient {
     /// Ends the client's thread explicitly, because handles of its former leases may live on.
     fn drop(&mut self) {
         let client = self.0.clone();
