@@ -139,6 +139,11 @@ since_0_3_0() {
     exits 2 quorlock acquire --ttl 5m job
 }
 
+since_0_4_0() {
+    exits 2 quorlock run "$(printf 'a\tb')" -- true
+    exits 70 quorlock lead daemon -- sh -c 'sleep 600 >/dev/null 2>&1 &'
+}
+
 # $1 is a lease's handle. One node must be down, and another must lack the lease's key.
 unknown_release_since_0_3_0() {
     exits 69 quorlock release "$1"

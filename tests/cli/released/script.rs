@@ -66,6 +66,11 @@ async fn a_script_of_0_3_0_works() {
 }
 
 #[tokio::test]
+async fn a_script_of_0_4_0_works() {
+    assert_script_works(testbed().await, "since_0_4_0").await;
+}
+
+#[tokio::test]
 async fn a_script_of_0_3_0_notices_that_a_lease_may_have_ended_before_its_release() {
     let testbed = testbed().await;
     let handle = acquire_on_all_nodes(&testbed).await;
