@@ -48,7 +48,7 @@ pub(crate) async fn measure(client: &Client, setting: &Setting, are_dropped: boo
             }
         }
     }
-    client.shutdown_within(Duration::MAX).await;
+    client.shutdown().await;
     Ok(Figures {
         bytes_per_lease,
         seconds_to_end: began.elapsed().as_secs_f64(),

@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::rescue::keys::Keys;
-use super::shared::{self, SharedLease};
+use super::shared::SharedLease;
 use super::state::GivenUp;
 use super::{DetachedLease, LOG_TARGET, Lease, LeaseHandle, Left};
 use crate::error::ReleaseOutcome;
@@ -293,7 +293,7 @@ fn record_hold_time(lease: &SharedLease, settings: &LockSettings) {
         let advised = humantime::format_duration(whole_seconds(ttl_for_hold(held)));
         reports::safely(move || {
             log::warn!(
-                target: shared::LOG_TARGET,
+                target: LOG_TARGET,
                 resource = &*resource,
                 label,
                 held_ms,

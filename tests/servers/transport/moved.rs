@@ -127,7 +127,8 @@ async fn dialling_again_asks_for_credentials_only_after_a_rotation_which_hides_n
 
     // Each dial names its connection. Redis 6 does not count subcommands.
     let dials = async || calls(master, "client|setname").await + calls(master, "client").await;
-    let (asked, before) = (vault.lock().unwrap().calls, dials().await);
+    let asked = vault.lock().unwrap().calls;
+    let before = dials().await;
     tell(standby, &["REPLICAOF", "NO", "ONE"]).await;
     eventually("the client has dialled again", async || dials().await > before).await;
     assert_eq!(vault.lock().unwrap().calls, asked);

@@ -332,7 +332,7 @@ fn a_shutdown_ends_the_calls_that_wait() {
         let redlock = builder.connect().await.unwrap();
         let calls = backlog(&redlock).await;
         let began = host.now();
-        let (ended, ()) = tokio::join!(
+        let (ended, _) = tokio::join!(
             calls.map(|outcomes| (outcomes.unwrap(), host.now())),
             redlock.shutdown_within(Duration::MAX)
         );

@@ -12,7 +12,6 @@ use quorlock::cli::{BuilderExt, RedlockExt, causes, split_urls};
 use quorlock::node::{Fault, NodeState, Warning};
 use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
 use quorlock::{AddressMap, ConfigError, ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
-use tokio::time::timeout;
 
 use super::late_nodes::REPORT_GRACE;
 use super::{credentials, guard};
