@@ -7,6 +7,7 @@ use super::client::ClientId;
 use super::owner::OwnerToken;
 use crate::protocol::group::Share;
 use crate::protocol::token::FencingToken;
+use crate::schedule::period::DoneMark;
 
 /// The state of a lock's key and its auxiliary keys on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct KeyState {
     /// The auxiliary keys (fencing counter or table of counters, [completion mark](crate::docs::design::glossary), or leader's term) that
     /// hold data of an [unknown format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
     pub unknown_format: Vec<Arc<str>>,
+    /// The mark behind `done_until`, which also has the length of its period.
+    pub(crate) mark: Option<DoneMark>,
     /// The lock's queue, if it was read and has not yet been merged into the inspection's waiters.
     pub(crate) queue: StoredQueue,
     /// The notes of the owners that have the key on this node.
@@ -157,6 +160,7 @@ impl KeyState {
             done_until: None,
             term: None,
             unknown_format: Vec::new(),
+            mark: None,
             queue: Vec::new(),
             notes: Vec::new(),
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use super::inspector::Inspector;
 use crate::node::job_record::{JobRecord, RunEnd, StoredJob};
@@ -10,7 +10,7 @@ use crate::node::votes::Votes;
 use crate::node::{Fault, KeyState, KeyValue};
 use crate::protocol::quorum::quorum;
 use crate::schedule::occurrence::{Occurrence, Progress};
-use crate::schedule::period::DoneMark;
+use crate::schedule::period::{self, DoneMark, Period};
 use crate::schedule::recurrence::Recurrence;
 use crate::sys::host::wall_time;
 use crate::sys::join::join_all;
@@ -27,14 +27,14 @@ pub struct ScheduledJob {
     pub record: Option<JobRecord>,
     /// Whether a node has a record of an unknown format.
     pub has_unreadable_record: bool,
-    /// The job's periods: those of the record, or else those of a time zone note.
+    /// The job's periods: those of the record, or else of a time zone note, or else of the lock's mark.
     pub recurrence: Option<Recurrence>,
     /// The period that contains this moment.
     pub period: Option<Occurrence>,
     /// The attempts that a mark counts for `period`. Only runs with a limit count their attempts.
     pub attempts: u8,
-    /// `period` if a mark says that it is done, or else the period before if a mark says so. That earlier
-    /// mark is not read if the recorded run has succeeded in its period, or later.
+    /// The latest period, up to `period`, that a mark says is done. Of a calendar's earlier periods, only the
+    /// last is read, and only if the recorded run has not succeeded in that period or later.
     pub marked_done: Option<Occurrence>,
     /// Whether the recorded run has not ended, and still has a key of the lock.
     pub is_running: bool,
@@ -66,7 +66,7 @@ impl Inspector {
         Some(jobs)
     }
 
-    /// Reads one job. Without a record, a time zone note tells the job's periods.
+    /// Reads one job. Without a record, a time zone note or the lock's mark tells the job's periods.
     pub(crate) async fn job(&self, key: Arc<str>) -> Option<ScheduledJob> {
         let members = Vec::from_iter(0..self.nodes.members().len());
         let reader = JobReader {
@@ -74,7 +74,7 @@ impl Inspector {
             members: &members,
         };
         let keys = [key];
-        let (mut jobs, noted) = tokio::join!(reader.read_records(&keys), reader.read_zone_notes(&keys[0]));
+        let (mut jobs, noted) = tokio::join!(reader.read_records(&keys), reader.read_recurrence(&keys[0]));
         for job in jobs.iter_mut().filter(|job| job.recurrence.is_none()) {
             job.recurrence.clone_from(&noted);
         }
@@ -151,18 +151,23 @@ impl JobReader<'_> {
         jobs.collect()
     }
 
-    /// Returns the shortest calendar periods for which the lock has a time zone note (L8).
-    async fn read_zone_notes(&self, key: &str) -> Option<Recurrence> {
-        let (calendars, keys): (Vec<Recurrence>, Vec<Arc<str>>) = Recurrence::calendars()
+    /// Returns the shortest calendar periods for which the lock has a time zone note (L8), or else the fixed
+    /// periods of the lock's own mark.
+    async fn read_recurrence(&self, key: &str) -> Option<Recurrence> {
+        let (calendars, mut keys): (Vec<Recurrence>, Vec<Arc<str>>) = Recurrence::calendars()
             .filter_map(|calendar| {
                 let note = calendar.containing(wall_time())?.zone_note()?;
                 Some((calendar, Arc::from(format!("{key}{}", note.key.infix))))
             })
             .unzip();
+        keys.push(key.into());
         let states = self.read_states(keys).await;
-        calendars.iter().zip(&states).find_map(|(calendar, states)| {
-            calendar.in_noted_zone(marks(states).max_by_key(|note| note.end_ms)?)
-        })
+        let (lock, notes) = states.split_last()?;
+        let latest = |states: &[KeyState]| marks(states).max_by_key(|mark| mark.end_ms);
+        let mut notes = calendars.iter().zip(notes);
+        notes
+            .find_map(|(calendar, note)| calendar.in_noted_zone(latest(note)?))
+            .or_else(|| Some(Recurrence::Fixed(Duration::from_millis(latest(lock)?.length_ms))))
     }
 
     /// Adds what the marks and the locks tell.
@@ -201,16 +206,15 @@ impl JobReader<'_> {
                 continue;
             };
             let lock = places.lock.map_or(&[][..], |place| &states[place][..]);
-            let is_done = |period: &Occurrence, place: usize| match period.period {
-                Some(fixed) => marks(lock).any(|mark| {
-                    let length_ms = fixed.mark().length_ms;
-                    mark.end_ms.is_multiple_of(length_ms)
-                        && fixed.is_done_by(DoneMark { length_ms, ..mark }, now)
-                }),
-                None => progress(period, &states[place]) == Progress::Done,
+            job.marked_done = match period.period {
+                Some(fixed) => latest_done(fixed, lock, now).map(Occurrence::from),
+                None => {
+                    let mut periods = [(period.clone(), current)].into_iter().chain(places.previous);
+                    let done =
+                        periods.find(|(period, place)| progress(period, &states[*place]) == Progress::Done);
+                    done.map(|(period, _)| period)
+                }
             };
-            let mut periods = [(period.clone(), current)].into_iter().chain(places.previous);
-            job.marked_done = periods.find_map(|(period, place)| is_done(&period, place).then_some(period));
             if let Progress::Attempts(attempts) = progress(period, &states[current]) {
                 job.attempts = attempts;
             }
@@ -263,9 +267,10 @@ fn add_keys(job: &ScheduledJob, lock: Arc<str>, keys: &mut Vec<Arc<str>>) -> Pla
             matches!(record.end, Some((_, RunEnd::Succeeded))) && record.period.start() >= period.start()
         })
     };
-    let previous = previous_period(job).filter(|previous| !has_succeeded_since(previous));
     // The lock's state includes its one mark for periods of a fixed length.
-    let needs_lock = has_open_run(job) || matches!(job.recurrence, Some(Recurrence::Fixed(_)));
+    let is_fixed = matches!(job.recurrence, Some(Recurrence::Fixed(_)));
+    let needs_lock = is_fixed || has_open_run(job);
+    let previous = previous_period(job).filter(|previous| !is_fixed && !has_succeeded_since(previous));
     Places {
         lock: needs_lock.then(|| add(lock.clone())),
         current: job.period.as_ref().map(|period| add(mark_key(&lock, period))),
@@ -291,11 +296,19 @@ fn mark_key(lock: &str, occurrence: &Occurrence) -> Arc<str> {
     format!("{lock}{}", occurrence.key.infix).into()
 }
 
-/// Returns the marks in these states. An inspection does not tell their lengths.
 fn marks(states: &[KeyState]) -> impl Iterator<Item = DoneMark> {
-    let millis = |end: SystemTime| u64::try_from(end.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok();
-    let ends = states.iter().filter_map(move |state| millis(state.done_until?));
-    ends.map(|end_ms| DoneMark { end_ms, length_ms: 0 })
+    states.iter().filter_map(|state| state.mark)
+}
+
+/// Returns the latest period, up to `current`, that the lock's mark on any node says is done. As in a run, a
+/// mark of another length does not count.
+fn latest_done(current: Period, lock: &[KeyState], now: SystemTime) -> Option<Period> {
+    let done = marks(lock).filter_map(|mark| {
+        let start = period::moment(mark.end_ms.checked_sub(mark.length_ms)?)?;
+        let period = Period::containing(start.min(current.start()), current.length())?;
+        period.is_done_by(mark, now).then_some(period)
+    });
+    done.max_by_key(Period::start)
 }
 
 /// Returns the furthest progress on any node, because a mark on a single node makes clients skip the work.

@@ -148,9 +148,7 @@ fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> O
         "" => None,
         count => Some(Counter::new(count.parse().ok(), parse_pttl(counter_remaining)?)),
     };
-    let done_until = parse_mark(done.as_str()?)
-        .filter(|mark| mark.is_plausible(now))
-        .and_then(|mark| period::moment(mark.end_ms));
+    let mark = parse_mark(done.as_str()?).filter(|mark| mark.is_plausible(now));
     let state = KeyState::new(
         value,
         parse_pttl(remaining)?,
@@ -158,7 +156,8 @@ fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> O
     );
     let term = term.as_str()?.parse().ok();
     Some(KeyState {
-        done_until,
+        done_until: mark.and_then(|mark| period::moment(mark.end_ms)),
+        mark,
         term,
         notes: notes::of_holders(stored_notes.as_str().unwrap_or_default(), &state.value),
         unknown_format,
@@ -258,6 +257,10 @@ mod tests {
                 ],
                 KeyState {
                     done_until: Some(UNIX_EPOCH + Duration::from_secs(5)),
+                    mark: Some(DoneMark {
+                        end_ms: 5_000,
+                        length_ms: 1_000,
+                    }),
                     ..KeyState::new(KeyValue::Free, None, None)
                 },
             ),

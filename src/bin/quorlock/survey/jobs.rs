@@ -105,7 +105,7 @@ impl Job {
         self.0
             .record
             .as_ref()
-            .filter(|_| self.unrecorded_success().is_none())
+            .filter(|_| !self.has_succeeded_since_record())
     }
 
     /// Returns whether the recorded run counts for the current period.
@@ -114,38 +114,43 @@ impl Job {
         recorded.is_some() && recorded == self.0.period.as_ref().map(Occurrence::to_string)
     }
 
-    /// Returns the period of a success that is newer than the record, and that only a mark tells of.
-    pub(crate) fn unrecorded_success(&self) -> Option<&Occurrence> {
-        let done = self.0.marked_done.as_ref()?;
-        let is_newer = self.0.record.as_ref().is_none_or(|record| {
+    /// Returns whether a mark tells of a success that is newer than the recorded run.
+    fn has_succeeded_since_record(&self) -> bool {
+        let Some(done) = &self.0.marked_done else {
+            return false;
+        };
+        self.0.record.as_ref().is_none_or(|record| {
             if record.period.to_string() == done.to_string() {
                 !matches!(record.end, Some((_, RunEnd::Succeeded)))
             } else {
                 done.start() > record.period.start()
             }
-        });
-        is_newer.then_some(done)
+        })
     }
 
-    /// Returns when the job last succeeded. A mark has no time, so its success counts from the earliest moment
-    /// at which it can have happened.
+    /// Returns the period of the last success, if only a mark tells of that success.
+    pub(crate) fn unrecorded_success(&self) -> Option<&Occurrence> {
+        let done = self.0.marked_done.as_ref();
+        done.filter(|period| period.start() > self.recorded_success())
+    }
+
+    /// Returns when the job last succeeded. A mark has no time, so its success counts from the start of its
+    /// period. A bound from the recorded run would be closer, but would fall when the next run replaces it.
     pub(crate) fn last_success(&self) -> Option<SystemTime> {
-        let record = self.0.record.as_ref();
-        let recorded = record.and_then(|record| record.last_success);
-        match self.unrecorded_success() {
-            Some(period) => recorded
-                .max(period.start())
-                .max(record.map(|record| record.started)),
-            None => recorded,
-        }
+        let marked = self.0.marked_done.as_ref().and_then(Occurrence::start);
+        self.recorded_success().max(marked)
+    }
+
+    fn recorded_success(&self) -> Option<SystemTime> {
+        self.0.record.as_ref()?.last_success
     }
 
     /// Returns the exit code of the last run. `None` if that run has not reported an end.
     pub(crate) fn last_exit_code(&self) -> Option<u8> {
-        match self.unrecorded_success() {
-            Some(_) => Some(exit::OK),
-            None => exit_code(self.0.record.as_ref()?),
+        if self.has_succeeded_since_record() {
+            return Some(exit::OK);
         }
+        exit_code(self.0.record.as_ref()?)
     }
 
     /// Returns the JSON object for the job.

@@ -2,12 +2,14 @@
 
 mod exporter;
 mod faults;
+mod marks;
 mod states;
 
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::tell;
 use quorlock::testbed::{TestNode, Testbed};
+use quorlock::{Calendar, CalendarUnit, Occurrence};
 use serde_json::Value;
 
 use crate::support::{AWAIT_ALL_NODES, Running, ends, eventually, finish, json, on_all, text, with};
@@ -21,6 +23,12 @@ const HOST: usize = 13;
 fn zone() -> String {
     let hour = UNIX_EPOCH.elapsed().unwrap().as_secs() / 3_600 % 24;
     format!("Etc/GMT{:+}", hour.cast_signed() - 12)
+}
+
+fn day(days_ago: u32) -> Occurrence {
+    let days = Calendar::new(CalendarUnit::Day, &zone()).unwrap();
+    let moment = SystemTime::now() - days_ago * Duration::from_hours(24);
+    days.containing(moment).unwrap()
 }
 
 /// Returns the words that run a daily job on all nodes. `rest` has further options, the name and the command.

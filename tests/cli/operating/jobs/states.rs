@@ -1,28 +1,19 @@
 //! Each way in which a run can end, as `show` and `jobs` tell it.
 
-use std::time::{Duration, SystemTime};
-
 use common::cluster::{Cluster, name_in};
 use common::tell;
-use quorlock::{Calendar, CalendarUnit};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
-    ORDER, age_record, assert_has, daily, edit, first_line, job, key, listed, start, stored, succeed_earlier,
-    zone,
+    ORDER, age_record, assert_has, daily, day, edit, first_line, job, key, listed, start, stored,
+    succeed_earlier, zone,
 };
 use crate::support::{ends, finish, holder, on_all, text, with};
 use crate::{one_node, testbed};
 
 fn host() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
-fn day(days_ago: u32) -> quorlock::Occurrence {
-    let days = Calendar::new(CalendarUnit::Day, &zone()).unwrap();
-    let moment = SystemTime::now() - days_ago * Duration::from_hours(24);
-    days.containing(moment).unwrap()
 }
 
 #[tokio::test]
