@@ -91,7 +91,8 @@ fn run_subcommand(arguments: Arguments, report: &Report) -> Result<End, Failure>
     if !is_stderr_on_screen {
         log::start(report, &arguments.output, arguments.command.shows_settings())?;
     }
-    let late_files = LateFiles::find(&arguments.command, report)?;
+    let tolerated_outage = || commands::tolerated_outage(&arguments.command, report);
+    let late_files = LateFiles::find(&arguments.command, tolerated_outage, report)?;
     connect::guard::warn_if_off(&arguments.command, report);
     // A single-threaded runtime starts faster. Also, when this process stops itself with a signal, no other runtime
     // thread keeps running in the meantime.

@@ -12,7 +12,8 @@ use crate::secured;
 use crate::support::ports::nowhere;
 use crate::support::terminal::Terminal;
 use crate::support::{
-    Running, at_least, eventually, finish, numbers, outcome, path_with_tool, text, with, with_tool_on_path,
+    Running, at_least, ends, eventually, finish, numbers, outcome, path_with_tool, text, with,
+    with_tool_on_path,
 };
 
 /// Returns `text` as editors save it, each form with the name of its encoding.
@@ -219,13 +220,24 @@ async fn a_named_pipe_without_a_writer_is_a_missing_file() {
         shell.args(["-c", script]).current_dir(testbed.folder());
         shell
     };
-    let run = "mkfifo pipe; exec quorlock run -qn --connect-timeout=1s --password-file pipe job -- true";
-    let output = finish(shell(run)).await;
-    let stderr = text(&output.stderr);
-    assert!(
-        output.status.code() == Some(2) && stderr.contains("without a writer"),
-        "{stderr}"
-    );
+    finish(shell("mkfifo pipe")).await;
+    let commands = [
+        "run -n job -- true",
+        "run -w2 job -- true",
+        "wait -w2 job",
+        "leader job",
+    ];
+    join_all(commands.map(async |words| {
+        let script =
+            format!("QUORLOCK_CONNECT_TIMEOUT=1s QUORLOCK_PASSWORD_FILE=pipe exec quorlock -q {words}");
+        let output = finish(shell(&script)).await;
+        let stderr = text(&output.stderr);
+        assert!(
+            output.status.code() == Some(2) && stderr.contains("without a writer"),
+            "{words}: {stderr}"
+        );
+    }))
+    .await;
 
     // The second agent creates its pipe anew.
     for agent in ["echo right >pipe", "mkfifo new; mv new pipe; echo right >pipe"] {
@@ -253,19 +265,40 @@ async fn a_named_pipe_with_a_writer_may_take_longer_than_the_connect_timeout() {
     assert_eq!(running.line().await, "ran");
 }
 
+/// With `-q`, the warning comes only after the connect timeout, so those commands must wait longer for a writer.
 #[tokio::test]
 async fn a_writer_that_comes_late_may_take_longer_than_the_connect_timeout() {
     let testbed = secured(1, "right").await;
-    let script = "mkfifo pipe; exec quorlock run --connect-timeout=8s --password-file pipe job -- echo ran";
-    let mut shell = with_tool_on_path("sh", &[testbed.urls()[0].replace(":right@", "")]);
-    shell.args(["-c", script]).current_dir(testbed.folder());
-    let mut running = Running::start(shell);
-    assert!(running.said().await.contains("without a writer"));
-    let mut writer = fs::File::create(testbed.folder().join("pipe")).unwrap();
-    assert!(running.said().await.contains("still reading"));
-    writer.write_all(b"right").unwrap();
-    drop(writer);
-    assert_eq!(running.line().await, "ran");
+    let handle = ends(&testbed.urls(), "acquire -q held", 0).await;
+    let cases = [
+        ("run --connect-timeout=8s job -- true", 0),
+        ("run -q --connect-timeout=4s --wait=1m job -- true", 0),
+        ("wait --connect-timeout=8s --no-wait free", 0),
+        ("wait -q --connect-timeout=4s --wait=forever free", 0),
+        ("leader --connect-timeout=8s vacant", 1),
+        ("top --connect-timeout=8s", 0),
+        ("release --connect-timeout=8s", 0),
+    ];
+    let tried = cases.iter().enumerate().map(async |(index, (words, code))| {
+        let pipe = format!("pipe-{index}");
+        let script = format!("mkfifo {pipe}; QUORLOCK_PASSWORD_FILE={pipe} exec quorlock {words}");
+        let mut shell = with_tool_on_path("sh", &[testbed.urls()[0].replace(":right@", "")]);
+        shell.args(["-c", &script]).current_dir(testbed.folder());
+        shell.env("QUORLOCK_HANDLE", handle.trim());
+        let mut running = Running::start(shell);
+        let stderr = running.said().await;
+        assert!(stderr.contains("without a writer"), "{words}: {stderr}");
+        // Opening the pipe for reading, too, does not block if the command has ended.
+        let path = testbed.folder().join(pipe);
+        let mut writer = fs::File::options().read(true).write(true).open(path).unwrap();
+        let stderr = running.said().await;
+        assert!(stderr.contains("still reading"), "{words}: {stderr}");
+        writer.write_all(b"right").unwrap();
+        drop(writer);
+        let (actual, stderr) = running.end().await;
+        assert_eq!(actual, Some(*code), "{words}: {stderr}");
+    });
+    join_all(tried).await;
 }
 
 fn is_running(pid: u128) -> bool {

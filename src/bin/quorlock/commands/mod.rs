@@ -27,14 +27,22 @@ pub(crate) mod top;
 mod wait;
 mod window;
 
-use futures_util::{FutureExt, TryFutureExt};
+use std::time::Duration;
 
-use crate::args::Command;
+use futures_util::{FutureExt, TryFutureExt};
+use quorlock::cli::BuilderExt;
+
+use crate::args::{Acquire, Command, Hold, Release, Run, Wait};
 use crate::connect::password_files::LateFiles;
+use crate::connect::{locking, nodes};
 use crate::exit::Failure;
 use crate::exit::end::{End, exit_as_pid_1_on};
+use crate::holding::release::retry_time;
 use crate::output::report::Report;
 use crate::process::signals::{END, is_ignored};
+
+/// The library's default TTL. `wait` has no `--ttl`, so this one decides when an outage ends "forever".
+const LIBRARY_DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// Runs a subcommand, and returns how the process should terminate.
 pub(crate) async fn execute(
@@ -90,4 +98,27 @@ fn handles_signals(command: &Command) -> bool {
         Command::Leader(leader) => leader.watch,
         _ => false,
     }
+}
+
+/// Returns how long the subcommand waits for a quorum, unless the connect timeout is longer. `None` if the
+/// subcommand outlasts any outage.
+pub(crate) fn tolerated_outage(command: &Command, report: &Report) -> Result<Option<Duration>, Failure> {
+    Ok(Some(match command {
+        Command::Lead(_) | Command::Exporter(_) => return Ok(None),
+        Command::Leader(leader) if leader.watch => return Ok(None),
+        Command::Top(_) if top::is_interactive(report) => return Ok(None),
+        Command::Run(Run { nodes, lock, .. })
+        | Command::Hold(Hold { nodes, lock, .. })
+        | Command::Acquire(Acquire { nodes, lock, .. }) => {
+            locking::tolerated_outage(&nodes::builder(nodes, &nodes::urls(nodes)?)?, lock)
+        }
+        Command::Wait(wait) if !wait.no_wait => match wait.wait {
+            Wait::Within(limit) => limit,
+            Wait::Forever => nodes::builder_for(&wait.inspected.existing)?.outage_limit(LIBRARY_DEFAULT_TTL),
+        },
+        Command::Release(Release { handle }) if !handle.is_connect_timeout_given => {
+            retry_time(handle.lease()?.ttl())
+        }
+        _ => Duration::ZERO,
+    }))
 }

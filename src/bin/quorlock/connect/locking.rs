@@ -32,11 +32,7 @@ pub(crate) fn builder(
     name: String,
 ) -> Result<RedlockBuilder, Failure> {
     let builder = nodes::builder(nodes, urls)?;
-    let tolerated_outage = match lock.wait {
-        _ if lock.no_wait || !lock.is_wait_given => Duration::ZERO,
-        Wait::Within(limit) => limit,
-        Wait::Forever => builder.outage_limit(lock.times.ttl),
-    };
+    let tolerated_outage = tolerated_outage(&builder, lock);
     // If addresses lead to replicas, and the other nodes are no quorum, the library waits this long for a
     // master, but a minute at most. The exit code is then 78.
     let master_within = match wait(lock).wait {
@@ -52,6 +48,15 @@ pub(crate) fn builder(
         .fencing(!lock.no_fencing)
         .key_prefix(&lock.key_prefix);
     Ok(with_times(builder, &lock.times))
+}
+
+/// Returns how long `--wait` lets the subcommand wait for a quorum of the `builder`'s nodes to come up.
+pub(crate) fn tolerated_outage(builder: &RedlockBuilder, lock: &Locking) -> Duration {
+    match lock.wait {
+        _ if lock.no_wait || !lock.is_wait_given => Duration::ZERO,
+        Wait::Within(limit) => limit,
+        Wait::Forever => builder.outage_limit(lock.times.ttl),
+    }
 }
 
 /// Returns whether connecting should fail immediately if too many nodes refuse the connection. This is the

@@ -14,7 +14,7 @@ use quorlock::cli;
 use tokio::time::{Instant, sleep};
 
 use crate::args::variables::{PASSWORD_FILE, SENTINEL_PASSWORD_FILE};
-use crate::args::{Acquire, Command, Hold, Nodes, Run, origins};
+use crate::args::{Command, Nodes, origins};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
@@ -38,7 +38,14 @@ pub(crate) struct LateFiles {
 
 impl LateFiles {
     /// Finds the files, and warns of each. Blocks until pipes and terminals have been read.
-    pub(crate) fn find(command: &Command, report: &Report) -> Result<LateFiles, Failure> {
+    ///
+    /// `tolerated_outage` returns how long the subcommand waits for nodes that are down, or `None` if it
+    /// never gives up. The first writer of a named pipe has that time to come, or the connect timeout.
+    pub(crate) fn find(
+        command: &Command,
+        tolerated_outage: impl Fn() -> Result<Option<Duration>, Failure>,
+        report: &Report,
+    ) -> Result<LateFiles, Failure> {
         let nodes = match command {
             Command::Bench(bench) if bench.testbed.is_none() => Some(&bench.nodes),
             other => other.guarded_nodes(),
@@ -52,10 +59,18 @@ impl LateFiles {
                 let weight = EventLevel::Warning;
                 report.event(&Event::Log { weight, text });
                 // A writer may take long once it has come, so the wait for it must precede the subcommand's timeout.
-                if gives_up_at(connect_timeout, command) && is_named_pipe(file) {
-                    while problem(&option, file).is_some() && started.elapsed() < connect_timeout {
-                        thread::sleep(WRITER_CHECK_INTERVAL);
+                if is_named_pipe(file)
+                    && let Some(limit) = tolerated_outage()?
+                {
+                    wait_for_writer(file, started, connect_timeout);
+                    // As in `warn_if_overdue`, `--quiet` must not cause a long, silent wait.
+                    if report.is_quiet()
+                        && limit > connect_timeout
+                        && let Some(text) = &problem(&option, file)
+                    {
+                        report.print(&Event::Log { weight, text });
                     }
+                    wait_for_writer(file, started, limit);
                     check(&option, file)?;
                     read_ahead(&option, file, connect_timeout, report);
                 }
@@ -132,21 +147,10 @@ impl LateFiles {
     }
 }
 
-/// Returns whether the subcommand waits no longer than the `connect_timeout` for nodes that are down.
-fn gives_up_at(connect_timeout: Duration, command: &Command) -> bool {
-    match command {
-        Command::Run(Run { lock, .. })
-        | Command::Hold(Hold { lock, .. })
-        | Command::Acquire(Acquire { lock, .. }) => {
-            lock.no_wait || !lock.is_wait_given || lock.wait.limit() <= connect_timeout
-        }
-        Command::Lead(_)
-        | Command::Leader(_)
-        | Command::Wait(_)
-        | Command::Release(_)
-        | Command::Exporter(_)
-        | Command::Top(_) => false,
-        _ => true,
+/// Blocks until the named pipe has had a writer, or until `limit` has passed since `started`.
+fn wait_for_writer(pipe: &Path, started: Instant, limit: Duration) {
+    while cli::check_password_file(pipe).is_err() && started.elapsed() < limit {
+        thread::sleep(WRITER_CHECK_INTERVAL);
     }
 }
 
