@@ -2,8 +2,11 @@
 
 use common::{calls, master_with_replica};
 use quorlock::testbed::Testbed;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::exporter::get;
+use crate::support::ports::reserve;
 use crate::support::{Running, ends, eventually, tool, with};
 
 /// Starts an exporter and a candidate with these `options`. Returns each with its URL.
@@ -48,6 +51,36 @@ async fn a_silent_replica_is_an_outage() {
     await_health(&monitors, 200).await;
     eventually("status recovers", async || {
         tool(urls, "status --acknowledged-by=1").await.0 == 0
+    })
+    .await;
+}
+
+/// The master hangs until the probe is sent, so the probe precedes the first test on any machine.
+#[tokio::test]
+async fn lead_answers_probes_before_its_first_test_of_the_replicas() {
+    let testbed = master_with_replica(Testbed::builder()).await;
+    let (master, replica, port) = (&testbed.nodes()[0], &testbed.nodes()[1], reserve());
+    replica.stop().unwrap();
+    master.stop().unwrap();
+    let words = format!(
+        "lead --acknowledged-by=1 --acknowledged-within=3s --connect-timeout=1m --listen={} job -- cat",
+        port.addr
+    );
+    let _lead = Running::start(with(&testbed.urls()[..1], &Vec::from_iter(words.split(' '))));
+    eventually("lead listens", async || {
+        TcpStream::connect(port.addr).await.is_ok()
+    })
+    .await;
+    let mut probe = TcpStream::connect(port.addr).await.unwrap();
+    probe.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.unwrap();
+    master.resume().unwrap();
+
+    let mut reply = String::new();
+    probe.read_to_string(&mut reply).await.unwrap();
+    assert!(reply.contains(" 200 OK"), "{reply}");
+    let url = format!("http://{}/", port.addr);
+    eventually("the test has failed", async || {
+        get(&url, "/healthz").await.0 == 503
     })
     .await;
 }

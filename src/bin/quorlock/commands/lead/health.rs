@@ -3,8 +3,7 @@
 //! * `/healthz`, for a service manager: whether this process reaches a quorum of nodes, as the leader or as a standby.
 //! * `/leader`, for a load balancer: whether this process leads.
 //!
-//! Probes get no reply until the first connection attempt has ended, including any wait for a master. With
-//! `--acknowledged-by`, they also wait for the first test of the replicas.
+//! Probes get no reply until the first connection attempt has ended, including any wait for a master.
 
 use std::time::Duration;
 
@@ -29,7 +28,8 @@ pub(super) async fn serve(
     redlock: Redlock,
     lease: watch::Receiver<Option<LeaseHandle>>,
 ) {
-    let verdict = watch::Sender::new(lacks_replicas(&redlock).await);
+    // The first test can take seconds. Until it has failed, a healthy start must pass its probes.
+    let verdict = watch::Sender::new(false);
     let health = Health {
         redlock: redlock.clone(),
         lease,
@@ -37,8 +37,8 @@ pub(super) async fn serve(
     };
     let check_periodically = async {
         loop {
-            sleep(REPLICA_CHECK_INTERVAL).await;
             verdict.send_replace(lacks_replicas(&redlock).await);
+            sleep(REPLICA_CHECK_INTERVAL).await;
         }
     };
     tokio::select! {
