@@ -128,6 +128,19 @@ async fn newer_lock_counts_as_held() {
     assert_kept(testbed.nodes(), "quorlock:job", LATER).await;
 }
 
+/// `bitmap-default-roaring` gives the table another type, too, and then no upgrade helps.
+#[tokio::test]
+async fn show_points_to_doctor_for_a_table_of_another_type() {
+    let testbed = one_node().await;
+    tell(
+        &testbed.nodes()[0],
+        &["HSET", "quorlock:#counters:1#views", "format", "2"],
+    )
+    .await;
+    let output = ends(&testbed.urls(), "show job", 69).await;
+    assert!(output.contains("`quorlock doctor`"), "{output}");
+}
+
 #[tokio::test]
 async fn non_string_data_is_reported() {
     for key in ["quorlock:#node", "quorlock:#views"] {

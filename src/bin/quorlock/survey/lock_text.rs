@@ -50,7 +50,12 @@ pub(crate) fn text_below(lock: &Inspection, summary: &str, further_lines: &[Stri
 /// mistake an unreadable value for a missing value.
 pub(crate) fn require_known_format(lock: &Inspection) -> Result<(), Failure> {
     match lock.unknown_format() {
-        Some(fault) => Err(Failure::new(exit::NO_QUORUM, fault.to_string())),
+        Some(fault) => Err(Failure::new(
+            exit::NO_QUORUM,
+            format!(
+                "{fault}. Run `quorlock doctor` first: a server setting can cause this, too, and then no upgrade helps"
+            ),
+        )),
         None => Ok(()),
     }
 }
