@@ -3,25 +3,23 @@
 //! The terminal sends SIGINT only to its foreground process group. While that is the command's group, Ctrl-C
 //! reaches neither this process nor the script that started it, and a command that catches SIGINT leaves no
 //! trace of the signal. So a helper process, the detector, joins the command's group with signals blocked.
-//! When its stdin is closed, the detector reports through its exit status whether a SIGINT from the terminal
-//! is pending.
+//! When its stdin is closed, the detector prints when the terminal last sent SIGINT, if it has.
 
 use std::ffi::OsString;
-use std::io::{copy, sink, stdin};
+use std::io::{Write, copy, sink, stdin, stdout};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, ExitCode};
+use std::process::{Child, ExitCode, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal::SIGINT};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::orphans::{self, Awaited};
-use super::reaper::this_program;
+use super::reaper::{clock, parse_micros, this_program};
 use super::signals::with_blocked;
 
 /// The hidden command-line argument that makes this executable run as the Ctrl-C detector.
 const ROLE: &str = "witness";
-/// The exit code with which the detector reports that Ctrl-C was pressed.
-const SAW_CTRL_C: u8 = 130;
 
 /// If `args` selects the detector role, runs the detector until its stdin is closed and returns its exit
 /// code. Returns `None` for any other command line.
@@ -36,24 +34,44 @@ pub(crate) fn run_if_requested(args: &[OsString]) -> Option<ExitCode> {
         blocked.remove(SIGINT);
     }
     let _ = blocked.thread_set_mask();
+    let pressed_at = last_ctrl_c();
+    // The detector lasts until its input ends, even if it cannot read signals.
     let _ = copy(&mut stdin(), &mut sink());
-    let code = if has_pending_ctrl_c() { SAW_CTRL_C } else { 0 };
-    Some(ExitCode::from(code))
+    if let Some(time) = pressed_at {
+        let _ = writeln!(stdout(), "{}", time.as_micros());
+    }
+    Some(ExitCode::SUCCESS)
 }
 
-/// Returns whether a SIGINT is pending that the kernel sent for the terminal, as opposed to a SIGINT from a
-/// process such as `timeout -s INT`.
+/// Waits until stdin is closed. Returns when the kernel last sent SIGINT for the terminal, as opposed to a
+/// SIGINT from a process such as `timeout -s INT`.
 #[cfg(target_os = "linux")]
-fn has_pending_ctrl_c() -> bool {
+fn last_ctrl_c() -> Option<Duration> {
     use nix::sys::signalfd::{SfdFlags, SignalFd};
-    let pending =
-        SignalFd::with_flags(&SIGINT.into(), SfdFlags::SFD_NONBLOCK).and_then(|fd| fd.read_signal());
-    matches!(pending, Ok(Some(signal)) if signal.ssi_code == nix::libc::SI_KERNEL)
+    use rustix::event::{PollFd, PollFlags, poll};
+    use rustix::io::retry_on_intr;
+
+    let interrupts = SignalFd::with_flags(&SIGINT.into(), SfdFlags::SFD_NONBLOCK).ok()?;
+    let input = stdin();
+    let mut pressed_at = None;
+    loop {
+        let mut sources = [
+            PollFd::new(&input, PollFlags::IN),
+            PollFd::new(&interrupts, PollFlags::IN),
+        ];
+        let result = retry_on_intr(|| poll(&mut sources, None));
+        if matches!(interrupts.read_signal(), Ok(Some(signal)) if signal.ssi_code == nix::libc::SI_KERNEL) {
+            pressed_at = Some(clock());
+        }
+        if result.is_err() || !sources[0].revents().is_empty() {
+            return pressed_at;
+        }
+    }
 }
 
 #[cfg(not(target_os = "linux"))]
-fn has_pending_ctrl_c() -> bool {
-    false
+fn last_ctrl_c() -> Option<Duration> {
+    None
 }
 
 /// The parent's handle to a running detector: a helper process in the command's process group that notices Ctrl-C.
@@ -74,7 +92,10 @@ impl CtrlCDetector {
         let (child, awaited) = orphans::spawn(
             || {
                 with_blocked(SigSet::all(), || {
-                    this_program(ROLE)?.process_group(group.as_raw_pid()).spawn()
+                    this_program(ROLE)?
+                        .process_group(group.as_raw_pid())
+                        .stdout(Stdio::piped())
+                        .spawn()
                 })
             },
             |child| Some(child.id()),
@@ -94,16 +115,18 @@ impl CtrlCDetector {
         }
     }
 
-    /// Makes the detector exit, and returns whether Ctrl-C was pressed.
-    pub(crate) fn end(mut self) -> bool {
+    /// Makes the detector exit, and returns when Ctrl-C was last pressed, as a reading of [`clock`]. Outside
+    /// Linux that time is not known, and counts as now.
+    pub(crate) fn end(self) -> Option<Duration> {
         // Resume the detector, in case the command has stopped its whole process group.
         if self.awaited.is_some() {
             let _ = kill_process(Pid::from_child(&self.child), Signal::CONT);
         }
-        // `wait` first closes the detector's stdin, which makes the detector exit.
-        let status = self.child.wait();
-        status.is_ok_and(|status| {
-            status.code() == Some(SAW_CTRL_C.into()) || status.signal() == Some(Signal::INT.as_raw())
-        })
+        // This call first closes the detector's stdin, which makes the detector exit.
+        let output = self.child.wait_with_output().ok()?;
+        if output.status.signal() == Some(Signal::INT.as_raw()) {
+            return Some(clock());
+        }
+        parse_micros(str::from_utf8(&output.stdout).ok().map(str::trim))
     }
 }

@@ -17,7 +17,7 @@ use super::signals::ORDERLY_STOP;
 use super::stop::{self, Audience, Delivery, Facts, Member, Witnesses};
 
 /// How long a sender may take to list the processes of a service, and to signal them all.
-const SENDING_TIME: Duration = Duration::from_millis(100);
+pub(super) const SENDING_TIME: Duration = Duration::from_millis(100);
 
 /// A stop signal that this process has received.
 #[derive(Clone, Copy, Debug)]

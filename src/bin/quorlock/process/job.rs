@@ -14,10 +14,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ctrl_c::CtrlCDetector;
 use super::group::ProcessTree;
-use super::held_stops::{HeldStops, Stop};
+use super::held_stops::{HeldStops, SENDING_TIME, Stop};
 use super::orphans::{self, Awaited};
 use super::procfs::{Process, ProcessId, SignalSets};
-use super::reaper::Reaper;
+use super::reaper::{Reaper, clock};
 use super::signals::{ORDERLY_STOP, Signals};
 use super::terminal::Terminal;
 use super::{command, suspension};
@@ -55,6 +55,8 @@ pub(crate) struct Job {
     /// The processes that have had a stop signal. They get no SIGTERM as [successors](ProcessTree::successors),
     /// because many services drop their work at a second signal.
     informed: BTreeSet<ProcessId>,
+    /// When this process last got a service's stop, or the service got Ctrl-C, as a reading of [`clock`].
+    last_stop_at: Option<Duration>,
     has_group_had_term: bool,
     has_forwarded_interrupt: bool,
     /// SIGCHLD: a child process has exited or stopped.
@@ -122,6 +124,7 @@ impl Job {
             spares_workers: false,
             held_stops: HeldStops::default(),
             informed: BTreeSet::new(),
+            last_stop_at: None,
             has_group_had_term: false,
             has_forwarded_interrupt: false,
             recipient,
@@ -160,6 +163,7 @@ impl Job {
     /// [`Job::forward_due_stops`].
     pub(crate) fn receive(&mut self, signal: Signal) {
         if self.is_stop_of_service(signal) {
+            self.last_stop_at = Some(clock());
             self.held_stops.hold(signal);
         } else {
             self.forward(signal);
@@ -477,9 +481,9 @@ impl Job {
 
     /// Reaps the command after it has exited, and records whether it got Ctrl-C from the terminal.
     pub(crate) fn reap(&mut self) {
-        if self.ctrl_c_detector.take().is_some_and(CtrlCDetector::end) && !self.has_forwarded_interrupt {
-            self.has_seen_ctrl_c = true;
-            self.note_ctrl_c();
+        if let Some(pressed_at) = self.ctrl_c_detector.take().and_then(CtrlCDetector::end) {
+            self.has_seen_ctrl_c = !self.has_forwarded_interrupt;
+            self.note_ctrl_c(pressed_at);
         }
         self.reaped_status = self.reaped_status.or(self.ended());
         // Reap only once, because another child may reuse the pid afterwards.
@@ -491,14 +495,16 @@ impl Job {
         }
     }
 
-    /// Notes that the terminal has sent SIGINT to a service's process group. If another stop has been passed on,
-    /// that one may be the later, and the service may have outlived the Ctrl-C.
-    fn note_ctrl_c(&mut self) {
-        if self.recipient != Recipient::Service || !self.informed.is_empty() {
+    /// Notes which processes of a service have got SIGINT from the terminal, unless a later stop has come.
+    fn note_ctrl_c(&mut self, pressed_at: Duration) {
+        if self.recipient != Recipient::Service || self.last_stop_at > Some(pressed_at) {
             return;
         }
+        self.last_stop_at = Some(pressed_at);
         for process in self.processes.list() {
-            if process.group == self.group.as_raw_pid()
+            // The detector wakes up a little late, so a young process may have started after the signal.
+            if process.started_at() + SENDING_TIME < pressed_at
+                && process.group == self.group.as_raw_pid()
                 && !SignalSets::of(process.pid).is_ignored(Signal::INT)
             {
                 self.informed.insert(process.id());

@@ -413,6 +413,6 @@ fn parse_pid(field: Option<&str>) -> Option<Pid> {
     Pid::from_raw(field?.parse().ok()?)
 }
 
-fn parse_micros(field: Option<&str>) -> Option<Duration> {
+pub(super) fn parse_micros(field: Option<&str>) -> Option<Duration> {
     field?.parse().ok().map(Duration::from_micros)
 }
