@@ -23,6 +23,8 @@ const EXIT_DELAY: Duration = Duration::from_millis(200);
 /// The same after a command has succeeded by itself. A process that is still there then makes `lead` fail, so a
 /// helper that only flushes its log needs more time.
 const SUCCESS_DELAY: Duration = Duration::from_secs(2);
+/// A wrapper that fails because of a stop does so within this time.
+const REACTION_TIME: Duration = Duration::from_secs(5);
 
 /// The subcommand that runs the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +67,8 @@ pub(super) struct Facts<'a> {
     pub(super) signals: &'a [Signal],
     /// Ctrl-C goes to the command alone while the command has the terminal.
     pub(super) has_seen_ctrl_c: bool,
+    /// For how long the command went on after its last stop signal or Ctrl-C.
+    pub(super) outlived_stop_by: Duration,
     pub(super) lease: LeaseState,
 }
 
@@ -142,7 +146,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
     let is_orderly_stop = if facts.is_recipient_given {
         has_died_of_orderly_stop(ended, facts.signals)
     } else {
-        is_told_to_stop
+        is_told_to_stop && !has_crashed_after_interrupt(ended, facts)
     };
     let spares_workers = is_leader && is_orderly_stop && !facts.signals.contains(&Signal::ABORT);
     let is_killed = is_leader && (!spares_workers || facts.is_kill_after_given);
@@ -157,6 +161,21 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
         // An orderly stop has its own limit. After a crash, only the watchdog ends a process that hangs.
         feed_for: (!is_told_to_stop).then_some(terminate_after + grace),
     })
+}
+
+/// Returns whether the command has failed for another reason than an earlier SIGINT or SIGQUIT.
+///
+/// Those signals need not be a stop: at SIGQUIT, a JVM prints its threads and goes on. Time alone does not show
+/// that, because nginx stops at SIGQUIT, and may take long. But such a stop ends with 0, or reports its signal.
+fn has_crashed_after_interrupt(ended: Ended, facts: Facts<'_>) -> bool {
+    let is_reported = |signal: Signal| {
+        let has_come = facts.signals.contains(&signal) || (signal == Signal::INT && facts.has_seen_ctrl_c);
+        has_come && [Ended::Signal(signal.as_raw()), Ended::Code(128 + signal.as_raw())].contains(&ended)
+    };
+    facts.outlived_stop_by > REACTION_TIME
+        && !facts.signals.contains(&Signal::TERM)
+        && ended != Ended::Code(0)
+        && !ORDERLY_STOP.into_iter().any(is_reported)
 }
 
 /// Returns whether the command has died of a forwarded signal that asks for an orderly stop.
@@ -179,6 +198,7 @@ mod tests {
             is_command_timeout: false,
             signals,
             has_seen_ctrl_c: false,
+            outlived_stop_by: Duration::ZERO,
             lease: LeaseState::Held,
         }
     }
@@ -254,6 +274,33 @@ mod tests {
                     );
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_failure_long_after_an_interrupt_is_a_crash() {
+        for (signals, has_seen_ctrl_c, seconds, ended, is_crash) in [
+            (&[Signal::QUIT][..], false, 6, Ended::Code(1), true),
+            (&[Signal::QUIT], false, 6, Ended::Signal(9), true),
+            (&[Signal::QUIT], false, 6, Ended::Code(130), true),
+            (&[Signal::QUIT], false, 6, Ended::Code(143), true),
+            (&[Signal::INT], false, 6, Ended::Code(1), true),
+            (&[], true, 6, Ended::Code(1), true),
+            (&[Signal::QUIT], false, 5, Ended::Code(1), false),
+            (&[Signal::QUIT], false, 600, Ended::Code(0), false),
+            (&[Signal::QUIT], false, 600, Ended::Code(131), false),
+            (&[Signal::INT], false, 600, Ended::Signal(2), false),
+            (&[], true, 600, Ended::Code(130), false),
+            (&[Signal::QUIT, Signal::TERM], false, 600, Ended::Code(1), false),
+        ] {
+            let facts = Facts {
+                has_seen_ctrl_c,
+                outlived_stop_by: Duration::from_secs(seconds),
+                ..after(ended, signals)
+            };
+            let plan = plan_of_leader(facts);
+            assert_eq!(plan.spares_workers, !is_crash, "{facts:?}");
+            assert_eq!(plan.kill_after.is_some(), is_crash, "{facts:?}");
         }
     }
 

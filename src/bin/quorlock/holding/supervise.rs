@@ -234,6 +234,7 @@ impl Supervision<'_> {
             is_command_timeout: program.is_some_and(|path| path.ends_with("timeout")),
             signals: signals.received(),
             has_seen_ctrl_c: job.has_seen_ctrl_c(),
+            outlived_stop_by: job.outlived_stop_by(),
             lease: match wakeup {
                 Wakeup::Expiring(_) if self.lease.is_held() => LeaseState::Expiring,
                 Wakeup::Expiring(_) | Wakeup::Broken | Wakeup::Stalled => LeaseState::Lost,

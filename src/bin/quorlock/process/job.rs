@@ -68,6 +68,8 @@ pub(crate) struct Job {
     awaited: Option<Awaited>,
     /// The command's exit status. Only set when the command is reaped.
     reaped_status: Option<Ended>,
+    /// When the command was reaped, as a reading of [`clock`].
+    reaped_at: Option<Duration>,
     /// Set after this process has tried to suspend itself: when to resume the command if no SIGCONT has
     /// arrived.
     resume_at: Option<Instant>,
@@ -134,6 +136,7 @@ impl Job {
             job_control_signals,
             awaited: Some(awaited),
             reaped_status: None,
+            reaped_at: None,
             resume_at: None,
         };
         if job.terminal.as_ref().is_some_and(Terminal::is_wanted) {
@@ -269,6 +272,13 @@ impl Job {
     /// Returns whether the reaped command got Ctrl-C from the terminal.
     pub(crate) fn has_seen_ctrl_c(&self) -> bool {
         self.has_seen_ctrl_c
+    }
+
+    /// Returns for how long the reaped command went on after its last stop. Zero without a stop, or if the stop
+    /// came after the command's end.
+    pub(crate) fn outlived_stop_by(&self) -> Duration {
+        let times = self.reaped_at.zip(self.last_stop_at);
+        times.map_or(Duration::ZERO, |(end, stop)| end.saturating_sub(stop))
     }
 
     /// Sets whether the reaped command's children take its place. They then get the forwarded signals, and
@@ -488,6 +498,7 @@ impl Job {
         self.reaped_status = self.reaped_status.or(self.ended());
         // Reap only once, because another child may reuse the pid afterwards.
         if let Some(_awaited) = self.awaited.take() {
+            self.reaped_at = Some(clock());
             let _ = waitid(
                 WaitId::Pid(self.group),
                 WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
