@@ -2,7 +2,8 @@
 //!
 //! A signal does not say to whom else it was sent. But the reaper and two [idle processes](IdleProcess) block
 //! all signals, so each signal stays pending in those that the sender has reached. The idle processes start
-//! after the command, so a sender that has found them has also found the command.
+//! after the command, so a sender that has found them has also found the command. A second signal would merge
+//! with the pending one, so new idle processes replace them after each stop.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -83,7 +84,8 @@ pub(super) struct HeldStops {
 }
 
 impl HeldStops {
-    /// Starts the idle processes. Without them, each stop counts as one for this process alone.
+    /// Starts the idle processes, in place of any earlier ones. Without them, each stop counts as one for this
+    /// process alone.
     pub(super) fn start_witnesses(&mut self, reaper: &Reaper) {
         if Procfs::detect() == Procfs::WithChildrenFiles {
             reaper.start_idle_child();
@@ -109,6 +111,10 @@ impl HeldStops {
         let (stop, _) = self.held.remove(0);
         let pids = self.look_for(stop.signal, reaper);
         let audience = self.count_witnesses(stop, pids).audience();
+        // The idle processes must still tell of the other stops that are held.
+        if self.held.is_empty() {
+            self.start_witnesses(reaper);
+        }
         Some(Stop { audience, ..stop })
     }
 
@@ -128,6 +134,7 @@ impl HeldStops {
         let children = Procfs::WithChildrenFiles.children(&|| true);
         let idle_grandchild = children.of(reaper_pid, &|| true).pop();
         let pids = [Some(idle_child), Some(reaper_pid), idle_grandchild];
+        self.first_seen.retain(|(pid, _), _| pids.contains(&Some(*pid)));
         for pid in pids.into_iter().flatten() {
             if SignalSets::of(pid).is_pending(signal) {
                 let key = (pid, signal.as_raw());
@@ -142,9 +149,13 @@ impl HeldStops {
             let seen_at = pid.and_then(|pid| self.first_seen.get_mut(&(pid, stop.signal.as_raw()))?.take());
             seen_at.is_some_and(|time| time >= stop.listed_at)
         });
+        // The reaper is never replaced. Once it has had the signal, its child must speak for it.
+        let [_, reaper_pid, _] = pids;
+        let has_reaper_had_signal =
+            reaper_pid.is_some_and(|pid| self.first_seen.contains_key(&(pid, stop.signal.as_raw())));
         Witnesses {
             idle_child,
-            reaper,
+            reaper: reaper || (has_reaper_had_signal && idle_grandchild),
             idle_grandchild,
         }
     }

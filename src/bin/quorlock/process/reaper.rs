@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `group PGID PARENT_PID` | the process group to watch |
 //! | `times TERM KILL` | when to send SIGTERM and SIGKILL, in microseconds of [`clock`]; `-` for no SIGTERM |
-//! | `idle` | start an [`IdleProcess`] |
+//! | `idle` | start an [`IdleProcess`], in place of any earlier one |
 //! | `done` | exit without sending signals |
 //!
 //! If the parent exits for any reason, including `kill -9`, the kernel closes the pipe. The reaper then sends
@@ -151,7 +151,7 @@ impl Reaper {
         ));
     }
 
-    /// Lets the reaper start an [`IdleProcess`], which lasts as long as the reaper.
+    /// Lets the reaper start an [`IdleProcess`], which lasts until the next call or the reaper's exit.
     pub(super) fn start_idle_child(&self) {
         let _ = self.send("idle\n"); // the other instructions warn of a reaper that has exited
     }
@@ -392,7 +392,10 @@ impl Watchdog {
         let mut fields = line.split_whitespace();
         match fields.next() {
             Some("done") => self.is_dismissed = true,
-            Some("idle") if self.idle_child.is_none() => self.idle_child = IdleProcess::start(),
+            Some("idle") => {
+                self.idle_child = None; // the parent expects at most one child
+                self.idle_child = IdleProcess::start();
+            }
             Some("group") => {
                 let group = parse_pid(fields.next());
                 let parent = parse_pid(fields.next());
