@@ -25,6 +25,11 @@ const FORWARDING_TRAP: &str = r#"exec bash -c 'trap "kill -TERM \$!; wait" TERM 
 /// The time in which a second signal would come. On a slow machine a test may miss one, but it does not fail.
 const SECOND_SIGNAL_TIME: Duration = Duration::from_millis(600);
 
+/// The tool does not trust that a stop has reached a process which is younger than this.
+const STARTING_TIME: Duration = Duration::from_millis(150);
+/// The tool doubts that INT or QUIT was a stop if the command goes on for this long.
+const LONG_AFTER_AN_INTERRUPT: Duration = Duration::from_millis(5500);
+
 #[derive(Clone, Copy, Debug)]
 enum Sender {
     Main,
@@ -68,6 +73,12 @@ async fn idle_processes(tool: u32) -> Vec<u32> {
     named(tool, "cat")
 }
 
+fn is_pending(pid: u32, signal: Signal) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("ShdPnd:\t"));
+    mask.is_some_and(|mask| u64::from_str_radix(mask, 16).unwrap() & (1 << (signal.as_raw() - 1)) != 0)
+}
+
 fn pid(number: u32) -> Pid {
     Pid::from_raw(number.cast_signed()).unwrap()
 }
@@ -83,8 +94,7 @@ async fn start(testbed: &Testbed, script: &str) -> (Leader, u32) {
     let leader = Leader::with_server(testbed, &[], script, &server()).await;
     let tool = leader.tool.child.id().unwrap();
     idle_processes(tool).await;
-    // The tool does not trust that a stop has reached a process which has only just started.
-    sleep(Duration::from_millis(150)).await;
+    sleep(STARTING_TIME).await;
     (leader, tool)
 }
 
@@ -139,6 +149,81 @@ async fn a_stop_for_the_tool_alone_is_passed_on_after_one_for_everyone() {
     assert_eq!(leader.finish_work().await, Some(0));
 }
 
+/// Many services take a second signal as the order to quit at once.
+#[tokio::test]
+async fn a_repeated_stop_reaches_the_service_once_each_time() {
+    let testbed = one_node().await;
+    let check = async |cell @ (script, senders): (&str, [Sender; 3])| {
+        let (mut leader, tool) = start(&testbed, script).await;
+        for sender in senders {
+            let earlier = idle_processes(tool).await;
+            stop(tool, sender, Signal::TERM);
+            assert_eq!(leader.tool.line().await, "TERM", "{cell:?}");
+            sleep(SECOND_SIGNAL_TIME).await;
+            eventually("new idle processes run", async || {
+                let idle = named(tool, "cat");
+                idle.len() == 2 && idle.iter().all(|pid| !earlier.contains(pid))
+            })
+            .await;
+        }
+        leader.tool.close_input();
+        assert_eq!(leader.tool.rest().await, "worker: 0\n", "{cell:?}");
+    };
+    let cells = [
+        (CLEANUP_TRAP, [Sender::Group; 3]),
+        (CLEANUP_TRAP, [Sender::Everyone, Sender::Group, Sender::Everyone]),
+        (DIRECT, [Sender::Everyone; 3]),
+    ];
+    join_all(cells.map(check)).await;
+}
+
+/// Starts a command that notes INT and QUIT, and exits with `code` at USR1. Its helper ignores all stops, and
+/// finishes its work when the input ends. Sends `signal`, and much later USR1.
+async fn end_long_after(testbed: &Testbed, signal: Signal, code: u8) -> Leader {
+    let server = format!(
+        r#"trap 'echo noted' INT QUIT; trap 'exit {code}' USR1; exec 3<&0
+        (trap '' TERM INT QUIT; echo $BASHPID; read -r _; echo "worker: 0") <&3 &
+        while :; do sleep 0.02; done"#
+    );
+    let mut leader = Leader::with_server(testbed, &[], DIRECT, &server).await;
+    leader.assert_server_gets(signal, "noted").await;
+    sleep(LONG_AFTER_AN_INTERRUPT).await;
+    leader.tool.signal(Signal::USR1);
+    leader
+}
+
+/// A JVM prints its threads at QUIT, and goes on.
+#[tokio::test]
+async fn a_crash_long_after_an_interrupt_still_kills_the_leftovers() {
+    let testbed = one_node().await;
+    let check = async |signal| {
+        let mut leader = end_long_after(&testbed, signal, 1).await;
+        let notice = loop {
+            let line = leader.tool.said().await;
+            if line.contains("the command has ended") {
+                break line;
+            }
+        };
+        assert!(notice.contains("get TERM, and KILL"), "{notice}");
+        leader.tool.event("released").await;
+        assert_eq!(leader.tool.end().await.0, Some(1));
+    };
+    join_all([Signal::QUIT, Signal::INT].map(check)).await;
+}
+
+/// At QUIT, nginx and unicorn finish their requests, however long that takes.
+#[tokio::test]
+async fn the_leftovers_of_a_slow_stop_by_an_interrupt_finish_their_work() {
+    let testbed = one_node().await;
+    let check = async |(signal, code)| {
+        let mut leader = end_long_after(&testbed, signal, code).await;
+        while !leader.tool.said().await.contains("stays locked") {}
+        leader.tool.event("renewed").await;
+        assert_eq!(leader.finish_work().await, Some(code.into()));
+    };
+    join_all([(Signal::QUIT, 0), (Signal::INT, 130)].map(check)).await;
+}
+
 #[tokio::test]
 async fn a_stop_is_passed_on_without_the_idle_processes() {
     let testbed = one_node().await;
@@ -179,6 +264,7 @@ async fn start_in_terminal(testbed: &Testbed, script: &str) -> Terminal {
         },
     );
     terminal.shows("ready").await;
+    sleep(STARTING_TIME).await;
     terminal
 }
 
@@ -193,6 +279,44 @@ async fn a_service_that_has_had_ctrl_c_gets_no_term_when_its_script_exits() {
     terminal.press("\n");
     let (_, shown) = terminal.end().await;
     assert!(shown.contains("worker: 0") && !shown.contains("TERM"), "{shown}");
+}
+
+/// Returns once the script has printed `noted`, and the tool's detector has read the signal too.
+async fn press_ctrl_c(terminal: &mut Terminal) {
+    terminal.press("\x03");
+    terminal.shows("noted").await;
+    let processes = descendants(terminal.pid().cast_unsigned());
+    eventually("all have read the signal", async || {
+        !processes.iter().any(|&pid| is_pending(pid, Signal::INT))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_process_that_starts_after_ctrl_c_gets_term_when_its_script_exits() {
+    let testbed = one_node().await;
+    let script = format!(
+        r#"trap 'echo noted' INT; echo ready; {WAIT_FOR_A_LINE}
+        (trap - INT; exec sleep 600) & sleep 0.3; exit 1"#
+    );
+    let mut terminal = start_in_terminal(&testbed, &script).await;
+    press_ctrl_c(&mut terminal).await;
+    terminal.press("\n");
+    assert_eq!(terminal.end().await.0.code(), Some(1));
+}
+
+#[tokio::test]
+async fn a_crash_long_after_ctrl_c_ends_a_helper_that_has_survived_it() {
+    let testbed = one_node().await;
+    let script = format!(
+        r#"trap 'echo noted' INT; (trap : INT; echo ready; while :; do sleep 0.02; done) &
+        {WAIT_FOR_A_LINE}; exit 1"#
+    );
+    let mut terminal = start_in_terminal(&testbed, &script).await;
+    press_ctrl_c(&mut terminal).await;
+    sleep(LONG_AFTER_AN_INTERRUPT).await;
+    terminal.press("\n");
+    assert_eq!(terminal.end().await.0.code(), Some(1));
 }
 
 /// An idle process with a parent in another group would let the kernel suspend the tool for ever.
