@@ -67,7 +67,7 @@ impl fmt::Display for GuardAdvice {
             Remedy::Wait => f.write_str("wait, because earlier locks may still be held"),
             Remedy::InitIfNew { key_prefix } => write!(
                 f,
-                "wait; if all servers are new and up, run `{}` instead; if two holders do no harm, add \
+                "wait; if all servers are new and up, run `{}`; if two holders do no harm, add \
                  ?restart_guard=off to each URL",
                 init_command(key_prefix)
             ),

@@ -365,7 +365,12 @@ async fn usage_error_is_a_json_event() {
             message.contains(words) && !message.contains(['\n', '\u{1b}']),
             "{message}"
         );
-        assert!(output.stdout.is_empty());
+        let for_eval = if arguments.contains(&"--export") {
+            "(exit 2)\n"
+        } else {
+            ""
+        };
+        assert_eq!(text(&output.stdout), for_eval);
     }
     for arguments in [&["--json", "--version"][..], &["run", "--json", "--help"]] {
         let output = finish(with(&[], arguments)).await;

@@ -90,7 +90,8 @@ impl Printed {
             ["members", "copy-marks"] => Some(&"copy-marks"),
             _ => None,
         });
-        let document = of_action.or(document);
+        // The output of `--export` is for a shell, even in a usage error.
+        let document = of_action.or(document).filter(|_| !own.contains(&"--export"));
         own.contains(&"--json").then(|| Printed {
             document: document.map(|name| (*name).to_owned()),
         })

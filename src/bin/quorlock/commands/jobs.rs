@@ -115,7 +115,11 @@ fn row(job: &Job) -> [String; HEADINGS.len()] {
         job.last_exit_code().map(|code| code.to_string()),
         job.0.recurrence.as_ref().map(period_words),
         run.map(|run| ago(run.started)),
-        job.last_success().map(ago),
+        match job.unrecorded_success() {
+            // A mark tells the period of a success, but not its time.
+            Some(period) => Some(format!("for {period}")),
+            None => job.last_success().map(ago),
+        },
         run.map(|run| run.host.clone()),
     ];
     cells.map(|cell| escape_control_characters(cell.as_deref().unwrap_or(NO_VALUE)))
@@ -156,7 +160,8 @@ async fn forget(redlock: &Redlock, resource: &str, report: &Report) -> Result<u8
     out::print(
         report,
         || json!({"resource": resource, "outcome": outcome, "deleted": deleted, "nodes": nodes}),
-        || escape_control_characters(&format!("{resource}: {summary}")) + "\n",
+        // The text leaves the name out, because a misplaced secret may stand in its place.
+        || escape_control_characters(&summary) + "\n",
     )?;
     Ok(code)
 }

@@ -62,6 +62,7 @@ async fn an_old_mark_of_a_fixed_length_still_tells_of_its_success() {
         json!(["not_started", true])
     );
     assert!(listed["last_success"].is_string(), "{listed}");
+    assert_has(&ends(&urls, "jobs", 0).await, &[&format!("for {}", year(3))]);
 }
 
 #[tokio::test]
