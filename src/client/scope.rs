@@ -18,7 +18,9 @@ use crate::lock::acquire::reentry::ScopeLeases;
 /// minimum hold takes a round trip; other nested requests do not change the deadline. The label, `max_hold` and `grace_period` are
 /// those of the first lease.
 ///
-/// If two tasks of a scope request a free lock at the same moment, both get it, also with `try_acquire`.
+/// If two tasks of a scope request a free lock at the same moment, both get it, also with `try_acquire`. For that, a
+/// refused call waits for the scope's other attempts on that lock. If one of those is kept but no longer polled, the
+/// refusal comes about two seconds late.
 ///
 /// ```no_run
 /// # use quorlock::{Redlock, RunError, Scope};

@@ -65,8 +65,6 @@ use owned::Ownership;
 use renew::{lengthen, renew};
 use shared::SharedLease;
 
-const LOG_TARGET: &str = "quorlock::lease";
-
 /// A lock that is held, until it is released, dropped or lost.
 ///
 /// It is a *lease*: it ends by itself at its [`deadline`](LeaseHandle::deadline), whether this process notices or not. By default

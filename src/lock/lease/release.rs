@@ -16,9 +16,9 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::rescue::keys::Keys;
-use super::shared::SharedLease;
+use super::shared::{LOG_TARGET, SharedLease};
 use super::state::GivenUp;
-use super::{DetachedLease, LOG_TARGET, Lease, LeaseHandle, Left};
+use super::{DetachedLease, Lease, LeaseHandle, Left};
 use crate::error::ReleaseOutcome;
 use crate::lock::hold::Hold;
 use crate::options::LockSettings;

@@ -11,10 +11,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use super::LOG_TARGET;
 use super::note;
 use super::rescue::keys::Keys;
-use super::shared::SharedLease;
+use super::shared::{LOG_TARGET, SharedLease};
 use super::state::Extension;
 use crate::error::{ExtendError, LossReason};
 use crate::node::Fault;

@@ -15,7 +15,6 @@ use tokio::sync::SetOnce;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::LOG_TARGET;
 use super::owned::OwnedLeases;
 use super::rescue::clients::Clients;
 use super::rescue::keys::Keys;
@@ -45,6 +44,8 @@ use crate::sys::runtime::Runtime;
 use crate::sys::spans::Span;
 use crate::sys::timer::sleep_until;
 use crate::sys::{log, millis};
+
+pub(super) const LOG_TARGET: &str = "quorlock::lease";
 
 type State = LeaseState<Keys, Nodes>;
 

@@ -13,9 +13,8 @@ use tokio::time::Instant;
 
 use super::clients::{Connect, SecondClient};
 use super::moving::move_to;
-use crate::lock::lease::LOG_TARGET;
 use crate::lock::lease::owned::Rescue;
-use crate::lock::lease::shared::{Leases, SharedLease};
+use crate::lock::lease::shared::{LOG_TARGET, Leases, SharedLease};
 use crate::node::votes::once_each;
 use crate::node::{Fault, NodeState};
 use crate::request::NodeHealth;
