@@ -139,7 +139,7 @@ services:
       timeout: 3s
       retries: 15
 
-  # Build the tool first: cargo build --release --features cli. Its page is at http://127.0.0.1:9654/.
+  # Build the tool first: make binary. Its page is at http://127.0.0.1:9654/.
   exporter:
     profiles: [observability]
     image: ${QUORLOCK_EXPORTER_IMAGE:-debian:stable-slim}

@@ -2,7 +2,7 @@
 //! one directory, and stop them with Ctrl-C, TERM or `quorlock break`.
 //!
 //! ```text
-//! cargo run --features cli -- testbed -- cargo run --example worker -- /tmp/jobs
+//! cargo run -p quorlock-cli -- testbed -- cargo run --example worker -- /tmp/jobs
 //! ```
 //!
 //! A job is a file in the directory's `todo`, with the milliseconds of one step on each line. A finished job moves to `done`.
