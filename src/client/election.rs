@@ -288,11 +288,10 @@ impl Election {
     }
 
     async fn read_state(&self) -> Result<ElectionState, ConfigError> {
-        self.request
-            .redlock
-            .partitions
-            .connected(&self.request.resources.0)
-            .await;
+        let LockRequest {
+            redlock, resources, ..
+        } = &self.request;
+        redlock.begin_connected(&resources.0).await?;
         Ok(self.observer()?.admit_and_read().await)
     }
 
@@ -323,7 +322,7 @@ impl Election {
             ..
         } = &self.request;
         let key = options::key(&redlock.prefix, &resources.0)?;
-        let partition = redlock.partitions.of(&resources.0);
+        let partition = redlock.begin_call(&resources.0)?;
         Ok(Observer {
             key,
             inspector: redlock.inspector(partition),

@@ -11,7 +11,7 @@ use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::inspect::Inspector;
 use crate::lock::lease::Lease;
 use crate::lock::lease::shared::Leases;
-use crate::options::LockOptions;
+use crate::options::{self, ConfigError, LockOptions};
 use crate::request::context::Context;
 use crate::schedule::polls::Polls;
 use crate::sys::running_calls::{End, RunningCalls};
@@ -88,7 +88,34 @@ impl Inner {
         LockOptions::clone(&self.defaults)
     }
 
+    /// Begins a call on `resource`, and returns its partition, which may still be connecting. Fails in a forked
+    /// child that may not use this client, before the call has taken any mutex (L12).
+    #[inline]
+    pub(super) fn begin_call(&self, resource: &str) -> Result<&Partition, ConfigError> {
+        if self.context.belongs_to_parent() {
+            return Err(ConfigError::Forked);
+        }
+        Ok(self.partitions.of(resource))
+    }
+
+    /// As [`begin_call`](Self::begin_call), and waits until the partition is connected.
+    pub(super) async fn begin_connected(&self, resource: &str) -> Result<&Partition, ConfigError> {
+        let partition = self.begin_call(resource)?;
+        partition.context.connected().await;
+        Ok(partition)
+    }
+
+    /// Begins an operator's call on `resource`. Returns the lock's key, and an inspector for its nodes.
+    pub(super) async fn begin_inspection(
+        &self,
+        resource: &str,
+    ) -> Result<(Arc<str>, Inspector), ConfigError> {
+        let key = options::key(&self.prefix, resource)?;
+        Ok((key, self.inspector(self.begin_connected(resource).await?)))
+    }
+
     /// Waits until the resource's partition is connected, and returns an inspector for its nodes.
+    #[cfg(feature = "_tool")]
     pub(super) async fn inspector_of(&self, resource: &str) -> Inspector {
         self.inspector(self.partitions.connected(resource).await)
     }

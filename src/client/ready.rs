@@ -50,6 +50,9 @@ pub enum NotReady {
     /// The blocking client was called within a task of tokio.
     #[error("{}", ConfigError::InAsyncCode)]
     InAsyncCode,
+    /// A [forked child](crate::docs::guarantees#after-a-fork) has used a client that only its parent can use.
+    #[error("{}", ConfigError::Forked)]
+    Forked,
 }
 
 /// The health of all partitions that a client is connected to.
@@ -93,6 +96,9 @@ impl Redlock {
     ///
     /// Here and in [`ready`](Self::ready), each of the [`partitions`](Self::partitions) needs a quorum.
     pub fn ready_in(&self) -> Option<Duration> {
+        if self.inner.context.belongs_to_parent() {
+            return None;
+        }
         self.health().ready_in()
     }
 
@@ -140,6 +146,9 @@ impl Redlock {
     fn ready_within_boxed(&self, limit: Duration) -> BoxFuture<'_, Result<(), NotReady>> {
         Box::pin(cooperative(async move {
             let context = &self.inner.context;
+            if context.belongs_to_parent() {
+                return Err(NotReady::Forked);
+            }
             let started = Instant::now();
             // A longer timeout, set once it is known when the excluded nodes will grant locks again. Counts from `started`, as `limit`
             // does.

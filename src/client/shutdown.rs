@@ -114,6 +114,10 @@ impl Redlock {
     fn drain_boxed(&self, limit: Duration) -> BoxFuture<'_, Result<(), NotDrained>> {
         Box::pin(cooperative(async move {
             let context = &self.inner.context;
+            // In a forked child, all leases and deletions are the parent's (L12).
+            if context.runtime.has_lost_threads() {
+                return Ok(());
+            }
             self.refuse_acquires();
             self.inner.leases.stop.cancel();
             let limit = limit.min(LONGEST_LIMIT);
@@ -184,6 +188,10 @@ impl Redlock {
     fn shut_down(&self, wait_for_leases: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let context = &self.inner.context;
+            // In a forked child, all leases and deletions are the parent's (L12).
+            if context.runtime.has_lost_threads() {
+                return;
+            }
             self.refuse_acquires();
             if !wait_for_leases.is_zero() {
                 timeout(&context.runtime, wait_for_leases, self.inner.leases.all_ended()).await;

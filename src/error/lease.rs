@@ -32,7 +32,8 @@ pub enum ExtendError {
     /// A lease of the blocking client was extended from within a tokio task, where blocking is not allowed.
     #[error("{}", ConfigError::InAsyncCode)]
     InAsyncCode,
-    /// The TTL of [`extend_with_ttl`](crate::LeaseHandle::extend_with_ttl) is not allowed. Nothing was sent, and the lease is unchanged.
+    /// The TTL of [`extend_with_ttl`](crate::LeaseHandle::extend_with_ttl) is not allowed, or the lease is a
+    /// [forked child's](ConfigError::Forked) copy. Nothing was sent, and the lease is unchanged.
     #[error(transparent)]
     Config(#[from] ConfigError),
 }

@@ -332,6 +332,12 @@ pub enum ConfigError {
         "a blocking call would stall this task's runtime: use the async Redlock, or call it within spawn_blocking"
     )]
     InAsyncCode,
+    /// A [forked child](crate::docs::guarantees#after-a-fork) has used a client that only its parent can use.
+    #[error(
+        "this client was created before a fork, and its connections belong to the parent process: connect a new \
+         client in the child"
+    )]
+    Forked,
     /// The [`note`](crate::LockRequest::note) is too long.
     #[error("the note has {bytes} bytes: use at most {MAX_NOTE_BYTES}")]
     #[non_exhaustive]

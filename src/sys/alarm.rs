@@ -3,35 +3,33 @@
 
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
+use crate::sys::fork::PerProcess;
 use crate::sys::mutex::lock;
 use crate::sys::reports;
 
 /// The timer thread exits after this long without any timers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-static TIMERS: Timers = Timers {
-    state: Mutex::new(State {
-        due: BTreeMap::new(),
-        next: 0,
-        has_thread: false,
-    }),
-    changed: Condvar::new(),
-};
+static TIMERS: PerProcess<Timers> = PerProcess::new();
+/// Goes on counting in a forked child, so that an inherited alarm cannot cancel a new one.
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
 
+#[derive(Default)]
 struct Timers {
     state: Mutex<State>,
     /// Wakes the thread when a new timer is due before all others.
     changed: Condvar,
 }
 
+#[derive(Default)]
 struct State {
     /// The wakers by deadline. The number distinguishes timers with the same deadline.
     due: BTreeMap<(Instant, u64), Waker>,
-    next: u64,
     has_thread: bool,
 }
 
@@ -60,11 +58,11 @@ impl Alarm {
 
     /// Lets the timer thread wake `waker` when the alarm is due. Returns `false` if that thread cannot be spawned.
     pub(super) fn register(&mut self, waker: &Waker) -> bool {
-        let mut state = lock(&TIMERS.state);
-        let number = *self.number.get_or_insert_with(|| {
-            state.next += 1;
-            state.next
-        });
+        let timers = TIMERS.get();
+        let mut state = lock(&timers.state);
+        let number = *self
+            .number
+            .get_or_insert_with(|| NEXT_NUMBER.fetch_add(1, Relaxed));
         state.due.insert((self.at, number), waker.clone());
         let is_first = state.due.keys().next() == Some(&(self.at, number));
         if !state.has_thread {
@@ -73,7 +71,7 @@ impl Alarm {
                 .spawn(|| reports::without_waiting(run_timer_thread))
                 .is_ok();
         } else if is_first {
-            TIMERS.changed.notify_one();
+            timers.changed.notify_one();
         }
         state.has_thread
     }
@@ -82,7 +80,7 @@ impl Alarm {
 impl Drop for Alarm {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            let waker = lock(&TIMERS.state).due.remove(&(self.at, number));
+            let waker = lock(&TIMERS.get().state).due.remove(&(self.at, number));
             // Drop the waker outside the lock: it may own a task, whose destructor may cancel other timers.
             drop(waker);
         }
@@ -91,7 +89,8 @@ impl Drop for Alarm {
 
 /// The main function of the timer thread.
 fn run_timer_thread() {
-    let mut state = lock(&TIMERS.state);
+    let timers = TIMERS.get();
+    let mut state = lock(&timers.state);
     loop {
         let now = Instant::now();
         if let Some(first) = state.due.first_entry().filter(|first| first.key().0 <= now) {
@@ -99,11 +98,11 @@ fn run_timer_thread() {
             drop(state);
             // This may wake the program's tasks, and a panic of their executor must not end all timers.
             let _ = catch_unwind(|| waker.wake());
-            state = lock(&TIMERS.state);
+            state = lock(&timers.state);
             continue;
         }
         let first = state.due.keys().next().map(|(at, _)| *at - now);
-        let (next, waited) = TIMERS
+        let (next, waited) = timers
             .changed
             .wait_timeout(state, first.unwrap_or(IDLE_TIMEOUT))
             .unwrap_or_else(PoisonError::into_inner);

@@ -1,5 +1,7 @@
 //! Tells whether a value was copied into this process by `fork` (L12).
 
+use std::sync::OnceLock;
+
 /// The process that has created a value.
 ///
 /// Compares a counter that a `pthread_atfork` handler increments. `getpid` would cost each lock several system
@@ -13,5 +15,37 @@ impl Origin {
     pub(crate) fn is_inherited(&self) -> bool {
         // A guard reports each fork once, so a copy is asked.
         self.0.clone().detected_fork()
+    }
+}
+
+/// A static value that each process creates for itself. A forked child never touches its parent's value, whose
+/// thread it lacks, and whose mutex may be locked for good.
+pub(crate) struct PerProcess<T>(OnceLock<Box<Instance<T>>>);
+
+struct Instance<T> {
+    origin: Origin,
+    value: T,
+    /// A link, because replacing the parent's value would take a mutex.
+    in_child: PerProcess<T>,
+}
+
+impl<T: Default> PerProcess<T> {
+    pub(crate) const fn new() -> Self {
+        PerProcess(OnceLock::new())
+    }
+
+    pub(crate) fn get(&self) -> &T {
+        let instance = self.0.get_or_init(|| {
+            Box::new(Instance {
+                origin: Origin::default(),
+                value: T::default(),
+                in_child: PerProcess::new(),
+            })
+        });
+        if instance.origin.is_inherited() {
+            instance.in_child.get()
+        } else {
+            &instance.value
+        }
     }
 }

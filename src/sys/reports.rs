@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, callsite, dispatcher};
 
+use super::fork::PerProcess;
 use super::mutex::lock;
 
 /// The thread exits after this long without a report.
@@ -28,9 +29,14 @@ const MAX_QUEUED: usize = 100_000;
 
 type Report = Box<dyn FnOnce() + Send>;
 
-/// `None` while no thread runs.
-static REPORTS: Mutex<Option<mpsc::Sender<Report>>> = Mutex::new(None);
-static QUEUED: AtomicUsize = AtomicUsize::new(0);
+static QUEUE: PerProcess<Queue> = PerProcess::new();
+
+#[derive(Default)]
+struct Queue {
+    /// `None` while no thread runs.
+    sender: Mutex<Option<mpsc::Sender<Report>>>,
+    length: AtomicUsize,
+}
 
 // These have no destructors, so they can be read while the thread exits.
 thread_local! {
@@ -94,7 +100,7 @@ pub(crate) fn safely(report: impl FnOnce() + Send + 'static) {
 /// Runs `report` on the background thread, or drops it if too many reports wait there. So the report must own
 /// nothing whose destructor calls the subscriber or the recorder.
 pub(crate) fn later(report: impl FnOnce() + Send + 'static) {
-    if QUEUED.load(Relaxed) < MAX_QUEUED {
+    if QUEUE.get().length.load(Relaxed) < MAX_QUEUED {
         hand_over(Box::new(report));
     }
 }
@@ -110,31 +116,32 @@ pub(crate) fn hand_over(report: Report) {
             dispatcher::with_default(&subscriber, report);
         }
     });
-    let mut reports = lock(&REPORTS);
+    let queue = QUEUE.get();
+    let mut reports = lock(&queue.sender);
     let sender = reports.get_or_insert_with(|| {
         let (sender, receiver) = mpsc::channel();
         let thread = thread::Builder::new().name("quorlock-log".to_owned());
-        let _ = thread.spawn(move || at_once(|| run_reports(&receiver)));
+        let _ = thread.spawn(move || at_once(|| run_reports(queue, &receiver)));
         sender
     });
-    QUEUED.fetch_add(1, Relaxed);
+    queue.length.fetch_add(1, Relaxed);
     if let Err(unsent) = sender.send(report) {
         // The thread could not start. Dropping the report might close a span.
         mem::forget(unsent);
-        QUEUED.fetch_sub(1, Relaxed);
+        queue.length.fetch_sub(1, Relaxed);
         *reports = None;
     }
 }
 
-fn run_reports(receiver: &mpsc::Receiver<Report>) {
+fn run_reports(queue: &Queue, receiver: &mpsc::Receiver<Report>) {
     let run = |report: Report| {
         // A subscriber that panics must not cost the other reports.
         let _ = panic::catch_unwind(panic::AssertUnwindSafe(report));
-        QUEUED.fetch_sub(1, Relaxed);
+        queue.length.fetch_sub(1, Relaxed);
     };
     while let Ok(report) = receiver.recv_timeout(IDLE_TIMEOUT) {
         run(report);
     }
-    *lock(&REPORTS) = None;
+    *lock(&queue.sender) = None;
     receiver.try_iter().for_each(run);
 }

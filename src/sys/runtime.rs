@@ -202,10 +202,17 @@ impl Runtime {
         });
     }
 
+    /// Returns whether this is a forked child, and an ancestor has created this handle (L12).
+    #[inline]
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.0.origin.is_inherited()
+    }
+
     /// Returns whether this is a forked child, and the runtime's threads have stayed in the parent (L12). A
     /// runtime without threads of its own can go on in the child.
+    #[inline]
     pub(crate) fn has_lost_threads(&self) -> bool {
-        (self.0.own_thread.is_some() || self.0.supervisor.is_some()) && self.0.origin.is_inherited()
+        self.is_inherited() && (self.0.own_thread.is_some() || self.0.supervisor.is_some())
     }
 
     /// Blocks until the client's own thread has ended.
@@ -341,8 +348,10 @@ impl Runtime {
 
     /// Returns whether the caller is running on this runtime, and the runtime has not shut down. Only then can tokio's timers be used.
     pub(crate) fn is_current(&self) -> bool {
-        // A handle can still be entered after its runtime has shut down.
-        Handle::try_current().is_ok_and(|current| current.id() == self.0.handle.id()) && !self.has_ended()
+        // A handle can still be entered after its runtime has shut down, or in a forked child.
+        Handle::try_current().is_ok_and(|current| current.id() == self.0.handle.id())
+            && !self.has_ended()
+            && !self.has_lost_threads()
     }
 }
 

@@ -231,6 +231,7 @@ impl RedlockBuilder {
             connect_timeout: self.connect_timeout.min(MAX_TTL),
             max_waiting_calls: self.max_waiting_calls,
             only_observes: self.defaults.only_observes,
+            is_through_fred: self.carrier.is_some(),
         }
     }
 

@@ -76,7 +76,7 @@ impl LockRequest<One> {
 
     /// Returns the next stage of a new call.
     fn arrive(self, started: Instant, task: &Waker) -> Result<Acquiring, AcquireError> {
-        let partition = self.partition();
+        let partition = self.redlock.begin_call(&self.resources.0)?;
         if partition.context.is_connecting() {
             return Ok(Acquiring::Running(Box::pin(async move {
                 self.partition().context.connected().await;
@@ -99,7 +99,7 @@ impl LockRequest<One> {
 
     fn acquire_in(self, scope: ScopeLeases, started: Instant) -> RunningCall {
         Box::pin(async move {
-            let partition = self.redlock.partitions.connected(&self.resources.0).await;
+            let partition = self.redlock.begin_connected(&self.resources.0).await?;
             let acquiring = Box::pin(scope.acquire(vec![self.prepared(partition, started)?]));
             let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
             self.store_note(&leases).await;

@@ -352,9 +352,9 @@ impl LockRequest<One> {
             // caller that names any other period does so on purpose.
             let now = self.redlock.context.clock.wall_time();
             let is_current = occurrence.start() <= Some(now) && Some(now) < occurrence.end();
-            let partition = self.redlock.partitions.connected(&self.resources.0).await;
-            let settings = self
-                .settings(partition)
+            let partition = self.redlock.begin_connected(&self.resources.0).await;
+            let settings = partition
+                .and_then(|partition| self.settings(partition))
                 .map_err(AcquireError::Config)
                 .map_err(RunError::Acquire)?;
             if settings.kind != Kind::Exclusive {
@@ -525,7 +525,7 @@ impl LockRequest<One> {
             let started = Instant::now();
             let resource = self.resources.0.clone();
             let key = options::key(&self.redlock.prefix, &resource)?;
-            let partition = self.redlock.partitions.connected(&resource).await;
+            let partition = self.redlock.begin_connected(&resource).await?;
             let settings = partition.under_window((*self.options).clone()).settings()?;
             let inspector = self.redlock.inspector(partition);
             let watch = partition.watches.of((key, settings.guard), inspector.clone());

@@ -48,10 +48,8 @@ impl LockRequest<Several> {
                 }
                 .into());
             }
-            let partitions: Vec<_> = names
-                .iter()
-                .map(|name| self.redlock.partitions.of(name))
-                .collect();
+            let partitions = names.iter().map(|name| self.redlock.begin_call(name));
+            let partitions = partitions.collect::<Result<Vec<_>, _>>()?;
             partitions[0].context.connected().await;
             let mut settings = self.settings(partitions[0])?;
             for partition in partitions

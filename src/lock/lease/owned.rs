@@ -1,7 +1,7 @@
 //! The leases that a client's callers own, for which a shutdown waits (L3).
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, TryLockError, Weak};
 use std::time::Duration;
 
 use slab::Slab;
@@ -106,6 +106,13 @@ impl<L> OwnedLeases<L> {
         while !self.is_empty() {
             seen = self.emptied.after(seen).await;
         }
+    }
+}
+
+impl<L> Ownership<L> {
+    /// Returns whether a drop would have to wait, which in a forked child may be for ever (L12).
+    pub(super) fn is_list_locked(&self) -> bool {
+        matches!(self.leases.resources.try_lock(), Err(TryLockError::WouldBlock))
     }
 }
 

@@ -74,7 +74,13 @@ impl Lease {
     #[cold]
     fn abandon_copy(&mut self) {
         self.shared().dropped_copies.fetch_add(1, SeqCst);
-        mem::forget((self.handle(), self.ownership.take()));
+        mem::forget(self.handle());
+        // If the client goes on here, the lease leaves its list, or a daemon's drain would wait for it.
+        let has_lost_threads = self.shared().runtime().has_lost_threads();
+        mem::forget(
+            self.ownership
+                .take_if(|listed| has_lost_threads || listed.is_list_locked()),
+        );
     }
 }
 

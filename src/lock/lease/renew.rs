@@ -18,7 +18,7 @@ use super::state::Extension;
 use crate::error::{ExtendError, LossReason};
 use crate::node::Fault;
 use crate::node::votes::Votes;
-use crate::options::LockSettings;
+use crate::options::{ConfigError, LockSettings};
 use crate::protocol::quorum::{HoldVerdict, Tallies};
 use crate::request::key::NodeId;
 use crate::request::round::{Round, may_retry};
@@ -42,6 +42,9 @@ pub(super) fn renew_with_timeout(
     request_timeout: Option<Duration>,
 ) -> BoxFuture<'_, Result<Moment, ExtendError>> {
     Box::pin(async move {
+        if lease.client().runtime.has_lost_threads() {
+            return Err(ConfigError::Forked.into());
+        }
         let span = spans::renew(&lease.span());
         let note_and_old_ttl = lease.note.get().map(|text| (text, lease.ttl()));
         let sent = extend_with_current_client(lease, request_timeout)

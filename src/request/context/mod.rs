@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::admission::AdmissionControl;
 use super::voters::nodes::Nodes;
 use super::voters::set::NodeSet;
-use crate::node::{ClientId, OwnerToken};
+use crate::node::{ClientId, Fault, OwnerToken};
+use crate::options::ConfigError;
 use crate::sys::clock::Clock;
 use crate::sys::deferred::DeferredTasks;
 use crate::sys::mutex::lock;
@@ -47,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) connect_timeout: Duration,
     /// Whether the client may take no locks.
     pub(crate) only_observes: bool,
+    is_through_fred: bool,
     /// Set once the initial wait for a quorum of these nodes has succeeded or timed out.
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
@@ -62,6 +64,13 @@ pub(crate) struct Limits {
     pub(crate) connect_timeout: Duration,
     pub(crate) max_waiting_calls: usize,
     pub(crate) only_observes: bool,
+    pub(crate) is_through_fred: bool,
+}
+
+/// Returns the fault of each node in a forked child that may not use the client (L12).
+#[cold]
+pub(crate) fn forked_fault() -> Fault {
+    Fault::disconnected(ConfigError::Forked.to_string())
 }
 
 /// Generates a unique owner token on each call.
@@ -106,6 +115,7 @@ impl Context {
             connect_timeout,
             max_waiting_calls,
             only_observes,
+            is_through_fred,
         }: Limits,
     ) -> Self {
         Context(Arc::new(Shared {
@@ -118,6 +128,7 @@ impl Context {
             read_timeout: MIN_READ_TIMEOUT.max(connect_timeout / 5 * 2),
             connect_timeout,
             only_observes,
+            is_through_fred,
             is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
             batch_mutex: Arc::default(),
@@ -139,12 +150,20 @@ impl Context {
             read_timeout: self.read_timeout,
             connect_timeout: self.connect_timeout,
             only_observes: self.only_observes,
+            is_through_fred: self.is_through_fred,
             is_connected: connecting.0.clone(),
             history: self.history.clone(),
             batch_mutex: self.batch_mutex.clone(),
             owners: self.owners.clone(),
             client: self.client,
         }))
+    }
+
+    /// Returns whether this is a forked child that may begin no call, because its parent could take the replies
+    /// for its own (L12).
+    #[inline]
+    pub(crate) fn belongs_to_parent(&self) -> bool {
+        self.runtime.is_inherited() && (self.is_through_fred || self.runtime.has_lost_threads())
     }
 
     /// Waits until a quorum of the nodes is connected, or the connect timeout has passed. A cluster's further partitions connect

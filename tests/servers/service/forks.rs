@@ -1,9 +1,11 @@
 //! A forked child has copies of its parent's leases, clients and sockets, but none of its other threads (L12).
 
+use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 use std::{mem, process, thread};
 
+use common::log::Log;
 use common::{PATIENCE, eventually, unguarded};
 use fork::{ProcessFork, ProcessId, Signal};
 use futures_util::FutureExt;
@@ -304,4 +306,199 @@ fn a_daemon_may_release_an_inherited_lease_and_stops_renewing_one_that_it_drops(
             drop(redlock.lock("dropped").within(PATIENCE / 2).await.unwrap());
         },
     );
+}
+
+#[test]
+fn a_daemons_drain_does_not_wait_for_the_inherited_leases_that_it_has_dropped() {
+    if has_passed_alone() {
+        return;
+    }
+    let server = as_a_daemon(
+        async |redlock| {
+            let several = redlock.lock_all(["a", "b"]).await.unwrap();
+            (redlock.lock("job").await.unwrap(), several)
+        },
+        async |redlock, (lease, several)| {
+            drop(several);
+            let error = redlock.drain(Duration::ZERO).await.unwrap_err();
+            assert_eq!(error.resources.join(" "), "job");
+            drop(lease);
+            redlock.drain(PATIENCE / 2).await.unwrap();
+        },
+    );
+    assert!(server.is_held("job") && server.is_held("a"));
+}
+
+#[test]
+fn a_new_client_in_a_child_has_timers() {
+    if has_passed_alone() {
+        return;
+    }
+    let server = Server::start();
+    let wait_in_vain = || {
+        let waiter = server.builder().connect_blocking().unwrap();
+        let request = waiter.lock("job").within(Duration::from_millis(200));
+        assert!(request.acquire().unwrap_err().is_held());
+    };
+    let holder = server.builder().connect_blocking().unwrap();
+    let _lease = holder.lock("job").acquire().unwrap();
+    // This starts the parent's timer thread.
+    wait_in_vain();
+    if fork_and_wait() {
+        exit_after(wait_in_vain);
+    }
+}
+
+#[test]
+fn a_new_client_in_a_child_has_a_log_thread() {
+    if has_passed_alone() {
+        return;
+    }
+    let server = Server::start();
+    // Outside a runtime, a drop leaves its warning to the log thread.
+    let drop_late_and_await_warning = || {
+        let log = Log::default();
+        let writer = log.clone();
+        let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone());
+        let _guard = tracing::subscriber::set_default(subscriber.finish());
+        let runtime = one_thread();
+        let redlock = runtime.block_on(server.builder().connect()).unwrap();
+        let request = redlock.lock(process::id().to_string()).watchdog(false);
+        let lease = runtime.block_on(request.ttl(Duration::from_secs(2)).acquire());
+        thread::sleep(Duration::from_secs(2));
+        drop(lease.unwrap());
+        let has_warned = async || log.text().contains("held for most of its TTL");
+        runtime.block_on(eventually("the warning is logged", has_warned));
+    };
+    drop_late_and_await_warning();
+    if fork_and_wait() {
+        exit_after(drop_late_and_await_warning);
+    }
+}
+
+#[track_caller]
+fn assert_blames_fork<T>(outcome: Result<T, impl Display>) {
+    let error = outcome.err().expect("the call has succeeded").to_string();
+    assert!(error.contains("before a fork"), "{error}");
+}
+
+async fn assert_new_calls_fail(redlock: &Redlock, lease: &LeaseHandle) {
+    let (job, election) = (|| redlock.lock("job"), redlock.election("cron"));
+    let error = quorlock::Error::from(job().forever().await.unwrap_err());
+    assert!(!error.is_retryable());
+    assert_blames_fork(Err::<(), _>(error));
+    assert_blames_fork(job().shared().try_acquire().await);
+    assert_blames_fork(redlock.scope().lock("job").await);
+    assert_blames_fork(redlock.lock_all(["a", "b"]).await);
+    let once = job().run_once_per(PATIENCE, async |_| Ok::<_, RunError>(()));
+    assert_blames_fork(once.await);
+    assert_blames_fork(job().wait_for_release().await);
+    assert_blames_fork(election.lead(async |_| ()).await);
+    assert_blames_fork(election.state().await);
+    assert_blames_fork(election.observe());
+    assert_blames_fork(redlock.inspect("job").await);
+    assert_blames_fork(redlock.marks("job").await);
+    assert_blames_fork(redlock.break_lock(lease.resource(), lease.owner()).await);
+    assert_blames_fork(redlock.ready().await);
+    assert_eq!(redlock.ready_in(), None);
+    assert_blames_fork(redlock.check_new().await);
+    let mut locks = redlock.locks("*");
+    assert!(locks.next().await.is_none());
+    assert_blames_fork(locks.faults().try_for_each(|(_, fault)| Err(fault)));
+    let copies = redlock.copy_marks().await;
+    assert_blames_fork(copies[0].fault.as_ref().map_or(Ok(()), Err));
+}
+
+#[test]
+fn calls_fail_in_a_child_that_lacks_the_clients_threads() {
+    if has_passed_alone() {
+        return;
+    }
+    let server = Server::start();
+    for (runtime, has_own_thread) in [(one_thread(), true), (Runtime::new().unwrap(), false)] {
+        let builder = server.builder().own_thread(has_own_thread);
+        let redlock = runtime.block_on(builder.connect()).unwrap();
+        let lease = runtime.block_on(redlock.lock("held").acquire()).unwrap();
+        let several = runtime.block_on(redlock.lock_all(["x", "y"]).acquire()).unwrap();
+        let detached = runtime.block_on(redlock.lock(format!("{has_own_thread}")).acquire());
+        let detached = detached.unwrap().try_detach().unwrap().unwrap();
+        if fork_and_wait() {
+            exit_after(|| {
+                runtime.block_on(async {
+                    assert_new_calls_fail(&redlock, &lease).await;
+                    assert_blames_fork(redlock.attach(&detached).await);
+                    assert_blames_fork(lease.extend().await);
+                    assert_blames_fork(several.extend().await);
+                    let today = Occurrence::named("today", PATIENCE).unwrap();
+                    assert_blames_fork(lease.begin(&today).await);
+                    redlock.drain(Duration::MAX).await.unwrap();
+                    assert!(redlock.shutdown_within(Duration::MAX).await);
+                });
+            });
+        }
+        assert!(!server.is_held("job"));
+        assert_eq!(runtime.block_on(lease.release()), ReleaseOutcome::Released);
+        assert_eq!(runtime.block_on(several.release()), ReleaseOutcome::Released);
+    }
+}
+
+#[test]
+fn calls_of_an_inherited_blocking_client_fail() {
+    if has_passed_alone() {
+        return;
+    }
+    let server = Server::start();
+    let redlock = server.builder().connect_blocking().unwrap();
+    let lease = redlock.lock("held").acquire().unwrap();
+    if fork_and_wait() {
+        exit_after(|| {
+            assert_blames_fork(redlock.ready());
+            assert_blames_fork(redlock.lock("job").acquire());
+            assert_blames_fork(redlock.lock_all(["a", "b"]).run(|_| ()));
+            assert_blames_fork(redlock.election("cron").lead(|_| ()));
+            assert_blames_fork(lease.extend());
+            redlock.drain(Duration::MAX).unwrap().unwrap();
+        });
+    }
+    assert_eq!(lease.release().unwrap(), ReleaseOutcome::Released);
+}
+
+#[test]
+fn a_daemon_that_lacks_the_clients_threads_may_release_an_inherited_lease() {
+    if has_passed_alone() {
+        return;
+    }
+    let (server, runtime) = (Server::start(), Runtime::new().unwrap());
+    let redlock = runtime.block_on(server.builder().connect()).unwrap();
+    let lease = runtime.block_on(redlock.lock("job").acquire()).unwrap();
+    // Only an idle connection writes at once, and this reply comes after all earlier ones.
+    runtime.block_on(redlock.inspect("job")).unwrap();
+    if fork_and_wait() {
+        exit_after(|| drop(runtime.block_on(lease.release())));
+    }
+    assert!(!server.is_held("job"));
+}
+
+#[test]
+fn a_daemon_through_fred_keeps_and_releases_its_lease_but_makes_no_new_calls() {
+    const TTL: Duration = Duration::from_secs(3);
+    if has_passed_alone() {
+        return;
+    }
+    let (server, runtime) = (Server::start(), one_thread());
+    let builder = server.builder().max_stall(Duration::ZERO).through_fred(true);
+    let redlock = runtime.block_on(builder.connect()).unwrap();
+    let lease = runtime.block_on(redlock.lock("held").ttl(TTL).acquire()).unwrap();
+    if fork_and_wait() {
+        exit_after(|| {
+            runtime.block_on(async {
+                assert_new_calls_fail(&redlock, &lease).await;
+                tokio::time::sleep(TTL).await;
+                lease.extend().await.unwrap();
+                assert_eq!(lease.release().await, ReleaseOutcome::Released);
+                redlock.drain(PATIENCE).await.unwrap();
+            });
+        });
+    }
+    mem::forget((lease, redlock, runtime));
 }

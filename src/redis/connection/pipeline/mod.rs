@@ -47,10 +47,12 @@ use crate::redis::scripts::Script;
 use crate::redis::scripts::lock::Parking;
 use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::Value;
+use crate::request::context::forked_fault;
 use crate::request::{Acquire, Load, Operation, Responder};
 use crate::sys::changes::ChangeCount;
 use crate::sys::metrics::NodeMeter;
 use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
 use call::{PendingRequest, Route};
 use state::State;
 use votes::VoteGate;
@@ -74,6 +76,7 @@ pub(crate) struct Pipeline {
     votes: VoteGate,
     /// fred writes each command to the socket on its own, so one script call for a batch is faster than plain commands.
     is_through_fred: bool,
+    runtime: Runtime,
 }
 
 impl Pipeline {
@@ -83,6 +86,7 @@ impl Pipeline {
         health_changes: Arc<ChangeCount>,
         votes: VoteGate,
         is_through_fred: bool,
+        runtime: Runtime,
     ) -> Self {
         let node = NodeMachine::new(has_discovery, || fastrand::u32(..));
         Pipeline {
@@ -96,6 +100,7 @@ impl Pipeline {
             time,
             votes,
             is_through_fred,
+            runtime,
         }
     }
 
@@ -104,6 +109,10 @@ impl Pipeline {
     /// A caller that gives up closes no connection. A request that was already sent is still executed (T3).
     pub(crate) fn submit(&self, responder: Responder) {
         let operation = &responder.request().operation;
+        // The parent would read a forked child's reply. A daemon, whose parent has exited, may still release (L12).
+        if self.runtime.has_lost_threads() && !matches!(operation, Operation::Release { .. }) {
+            return responder.answer(Err(forked_fault()));
+        }
         let mut state = self.state();
         // A caller abandons its acquire before it submits the key's deletion. Checking under the mutex ensures that the acquire is never
         // resent after that deletion, which would leave the key behind (A6).
@@ -198,6 +207,9 @@ impl Pipeline {
 
     /// Sends plain commands over `link`, bypassing the queue, and waits for their replies. Fails if `link` was replaced.
     pub(crate) async fn ask(&self, link: &Arc<Link>, commands: &[BytesMut]) -> Result<Vec<Value>, Fault> {
+        if self.runtime.has_lost_threads() {
+            return Err(forked_fault());
+        }
         let receivers = self.state().send_commands(link, commands);
         let mut replies = Vec::with_capacity(receivers.len());
         for receiver in receivers {
