@@ -175,7 +175,11 @@ async fn schedule(store: &Store, leadership: Leadership) -> Result<()> {
         store.add(term, &job, "100\n100\n")?;
         info!(%term, job, "scheduled");
     }
-    // The term lasts until this function returns, so the last write comes before a standby leads.
+    // A loss fires the token, too. Otherwise the term lasts until this function returns, so the last write
+    // comes before a standby leads.
+    if !leadership.is_held() {
+        return Ok(());
+    }
     store.save_checkpoint(term, &format!("{term}-{number}"))?;
     info!(%term, "saved");
     Ok(())

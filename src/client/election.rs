@@ -15,7 +15,7 @@ use crate::error::AcquireError;
 use crate::lock::inspect::{ElectionState, Observer};
 use crate::lock::lease::Lease;
 use crate::lock::lease::leadership::Leadership;
-use crate::lock::lease::scoped::{UnitOutput, run_under};
+use crate::lock::lease::scoped::{UnitOutput, WorkEnd, run_under};
 use crate::options::{self, ConfigError};
 use crate::protocol::token::FencingToken;
 use crate::sys::coop::cooperative;
@@ -40,7 +40,9 @@ const YIELD_DELAY: Duration = Duration::from_secs(2);
 ///     let jobs = jobs.clone(); // for this term
 ///     async move {
 ///         leadership.cancellation_token().run_until_cancelled(schedule(&jobs, leadership.term())).await;
-///         save(leadership.term()).await;
+///         if leadership.is_held() { // a loss fires the token, too
+///             save(leadership.term()).await;
+///         }
 ///     }
 /// }));
 /// tokio::signal::ctrl_c().await?;
@@ -147,8 +149,14 @@ impl Election {
     }
 
     /// Campaigns, and runs `work` while this candidate leads. If the term is lost, cancels `work` (drops its future) shortly
-    /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output. Completed work is not
-    /// repeated, even if the resignation finds the lock [taken over](crate::LeaseHandle::taken_over): keep a handle to find that out.
+    /// *before* the deadline, and campaigns again. When `work` completes within its term, resigns and returns its
+    /// output, even if the resignation finds the lock [taken over](crate::LeaseHandle::taken_over): keep a handle
+    /// to find that out.
+    ///
+    /// A loss cannot interrupt a poll, as when `work` blocks its thread or the process is paused. So let `work`
+    /// ask [`is_held`](crate::LeaseHandle::is_held) before it saves a checkpoint. If `work` returns after the
+    /// loss, its output is dropped, even an error, and the candidate logs a warning and campaigns again. So work
+    /// whose last step always exceeds [`max_stall`](crate::RedlockBuilder::max_stall) is repeated for ever.
     ///
     /// **Dropping `work` does not stop what `work` has started.** A task from `tokio::spawn`, a thread or a child process runs on beside
     /// the next leader. Use [`JoinSet` and `kill_on_drop`](crate::docs::library#tasks-and-commands), and the lease's
@@ -219,20 +227,23 @@ impl Election {
         work: impl FnOnce(Leadership) -> W,
     ) -> Result<Option<W::Output>, AcquireError> {
         let leadership = self.campaign().await?;
-        let Ok(output) = run_under(&[leadership.handle()], || work(leadership.view()), |_| false).await
-        else {
+        let handles = [leadership.handle()];
+        let Ok(output) = run_under(&handles, || work(leadership.view()), |_| false).await else {
             return Ok(None);
         };
         let was_stopped = leadership.was_stopped_through_token();
-        // A forked child that returns from the work only drops its copy (L12).
-        if leadership.is_held() && !leadership.is_inherited() {
-            let _ = leadership.resign().await;
+        let mut keeps_output = true;
+        if let WorkEnd::InHolder(check) = WorkEnd::of(&handles) {
+            keeps_output = check.keeps_leaders_output();
+            if leadership.is_held() {
+                let _ = leadership.resign().await;
+            }
         }
         if was_stopped {
             self.yield_to_others().await;
             return Ok(None);
         }
-        Ok(Some(output))
+        Ok(keeps_output.then_some(output))
     }
 
     /// Waits before the next campaign, because the operator who has stopped this leader wants another one.

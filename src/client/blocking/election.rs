@@ -1,6 +1,7 @@
 //! Leader election for the blocking client.
 
 use std::ops::Deref;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,8 @@ use super::driver::{Driver, wait};
 use super::lease::Lease;
 use crate::error::{AcquireError, ReleaseOutcome};
 use crate::lock::inspect::ElectionState;
+use crate::lock::lease::LeaseHandle;
+use crate::lock::lease::scoped::WorkEnd;
 use crate::options::ConfigError;
 use crate::protocol::token::FencingToken;
 
@@ -45,7 +48,7 @@ impl Election {
     }
 
     /// Campaigns, and runs `work` while this candidate leads. If `work` returns within its term, resigns and returns its output. If it
-    /// returns after the term was lost, campaigns again.
+    /// returns after the term was lost, drops its output, logs a warning, and campaigns again.
     ///
     /// Nothing can cancel a thread's work. So let it return as soon as [`is_leader`](Leadership::is_leader) is false.
     ///
@@ -55,14 +58,14 @@ impl Election {
         loop {
             let leadership = self.campaign()?;
             let output = work(&leadership);
-            // A forked child lacks the thread that a further campaign needs (L12).
-            if leadership.is_inherited() {
+            let WorkEnd::InHolder(check) = WorkEnd::of(slice::from_ref::<LeaseHandle>(&leadership)) else {
                 return Ok(output);
-            }
+            };
+            let keeps_output = check.keeps_leaders_output();
             if leadership.was_stopped_through_token() {
                 drop(leadership);
                 wait(self.election.yield_to_others())?;
-            } else if leadership.is_leader() {
+            } else if keeps_output {
                 return Ok(output);
             }
         }

@@ -12,7 +12,7 @@ use super::{LockRequest, One};
 use crate::error::{AcquireError, LossReason, Lost, Progress, RunError, WaitError};
 use crate::lock::inspect::WaitOutcome;
 use crate::lock::lease::once::refused::MarkReader;
-use crate::lock::lease::scoped::{HasFailed, LossCheck, UnitOutput, run_and_release, run_under};
+use crate::lock::lease::scoped::{HasFailed, LossCheck, UnitOutput, WorkEnd, run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
 use crate::lock::waiting::outage_limit;
 use crate::options::{self, ConfigError};
@@ -328,11 +328,14 @@ impl LockRequest<One> {
         let Some(lease) = self.acquire_if_due(&occurrence).await? else {
             return Ok(None);
         };
-        let error = match run_under(&[lease.handle()], || work(lease.handle()), Result::is_err).await {
-            // A forked child that returns from the work leaves the mark and the release to its parent (L12).
-            outcome if lease.is_inherited() => return outcome.map_err(RunError::Lost)?.map(Some),
+        let handles = [lease.handle()];
+        let outcome = run_under(&handles, || work(lease.handle()), Result::is_err).await;
+        let WorkEnd::InHolder(check) = WorkEnd::of(&handles) else {
+            return outcome.map_err(RunError::Lost)?.map(Some);
+        };
+        let error = match outcome {
             Ok(Ok(output)) => {
-                mark_and_release(lease, &occurrence).await?;
+                mark_and_release(lease, check, &occurrence).await?;
                 return Ok(Some(output));
             }
             Ok(Err(error)) => error,
@@ -447,7 +450,11 @@ impl LockRequest<One> {
 
 /// Records that the work for `occurrence` is done, unless an operator has stopped it, and releases the lock.
 #[inline(never)]
-fn mark_and_release(lease: Lease, occurrence: &Occurrence) -> BoxFuture<'_, Result<(), RunError>> {
+fn mark_and_release<'a>(
+    lease: Lease,
+    check: LossCheck<'a>,
+    occurrence: &'a Occurrence,
+) -> BoxFuture<'a, Result<(), RunError>> {
     Box::pin(async move {
         if lease.was_stopped_through_token() {
             let lost =
@@ -455,8 +462,6 @@ fn mark_and_release(lease: Lease, occurrence: &Occurrence) -> BoxFuture<'_, Resu
             let _ = lease.release().await;
             return Err(RunError::Lost(lost));
         }
-        let handles = [lease.handle()];
-        let check = LossCheck::before_release(&handles);
         let marked = lease.finish_with_retries(occurrence, || false).await;
         let _ = lease.release().await;
         // Recording the work as done succeeds only on nodes that still have the lease's key, so the lock was held throughout the work.

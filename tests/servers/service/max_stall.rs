@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use common::log::Log;
 use common::{PATIENCE, unguarded};
 use quorlock::testbed::Testbed;
 use quorlock::{LeaseHandle, LossReason, Occurrence, RunError};
@@ -49,6 +50,23 @@ async fn work_that_never_yields_loses_its_leases_although_other_threads_could_re
         assert!(unrelated.is_held());
         let _ = unrelated.release().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_work_returns_after_a_stall_campaigns_again() {
+    let (log, _guard) = Log::start();
+    let testbed = Testbed::start(1).await.unwrap();
+    let builder = unguarded(testbed.urls()).max_stall(LIMIT);
+    let (election, mut terms) = (builder.connect().await.unwrap().election("cron"), 0);
+    let leading = election.lead_with(async |leadership| {
+        terms += 1;
+        if terms == 1 {
+            block_until_told_to_stop(&leadership);
+        }
+        terms
+    });
+    assert_eq!(leading.await.unwrap(), 2);
+    assert_eq!(log.text().matches("its output is dropped").count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
