@@ -95,6 +95,12 @@ pub(crate) fn is_renewal_overdue(remaining: Duration, ttl: Duration) -> bool {
     remaining < ttl * 3 / 5
 }
 
+/// Returns whether a lease has so little time left that a rescue might come too late for work that blocks at
+/// once (A5).
+pub(crate) fn is_too_short_for_rescue(remaining: Duration, validity: Duration) -> bool {
+    remaining < validity / 3
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -25,7 +25,7 @@ use crate::protocol::fencing::is_plausible;
 use crate::protocol::quorum::{HoldVerdict, Tallies, Vote};
 use crate::protocol::split_vote::{backoff, late_after};
 use crate::protocol::token::FencingToken;
-use crate::protocol::ttl::is_renewal_overdue;
+use crate::protocol::ttl::is_too_short_for_rescue;
 use crate::request::claim::{Claim, Requester};
 use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
@@ -45,6 +45,9 @@ use super::attempt::{kept_until, key_expiries};
 const MAX_REPAIR_WAIT: Duration = Duration::from_millis(500);
 /// How long an undecided attach waits for nodes that are connecting. The caller's other leases run out meanwhile.
 const MAX_CONNECT_WAIT: Duration = Duration::from_secs(1);
+/// How often an attach renews a lease that stalls have shortened. Each renewal keeps the keys for another TTL, so
+/// beside a task that keeps blocking, the call would otherwise never answer.
+const MAX_RENEWALS: usize = 3;
 /// A new fencing counter starts at the nodes' time. It may be at most this far ahead of that time (F5).
 const MAX_COUNTER_LEAD_MICROS: u64 = 1_000_000;
 /// The age from which a token's counter key may have expired: the shortest time for which such a key is kept, minus a second for the error
@@ -159,9 +162,9 @@ impl Attach<'_> {
                 // extension (N9).
                 Extended { requester, round } = self.extend().await?;
             }
-            if let Some(fresh) = self.extend_if_overdue(round.t0).await? {
-                Extended { requester, round } = fresh;
-            }
+            Extended { requester, round } = self
+                .renew_overdue(Extended { requester, round }, max_until)
+                .await?;
             round.void_stale_votes();
         }
         self.check_not_ended(&tracker)?;
@@ -224,25 +227,50 @@ impl Attach<'_> {
         Ok(lease)
     }
 
-    /// Extends once more if a stall has made the first renewal overdue (A5). Returns `None` unless that is decided in time.
-    async fn extend_if_overdue(&self, sent: Moment) -> Result<Option<Extended>, Lost> {
-        let settings = &self.settings;
-        let age = self.context.clock.now().since(sent);
-        let is_overdue = is_renewal_overdue(settings.validity.saturating_sub(age), settings.ttl);
-        if !settings.watchdog || age < settings.ttl / 3 || !is_overdue {
-            return Ok(None);
+    /// Renews while stalls leave the `latest` extension too short for a rescue, and returns the last one that was
+    /// decided (A5). No lease exists yet, because dropping one would release the lock if the call is cancelled.
+    async fn renew_overdue(
+        &self,
+        mut latest: Extended,
+        max_until: Option<Moment>,
+    ) -> Result<Extended, AttachError> {
+        let mut renewals = 0;
+        while self.has_missed_renewal(&latest.round, max_until) {
+            if renewals == MAX_RENEWALS {
+                return Err(AttachError::NoQuorum {
+                    votes: latest.round.votes(),
+                });
+            }
+            renewals += 1;
+            let slowest = self
+                .context
+                .nodes()
+                .iter()
+                .filter_map(|node| node.round_trip())
+                .max();
+            let (limit, began) = (extra_time(slowest.unwrap_or_default()), Instant::now());
+            // After a stall, votes count only once a heartbeat has succeeded (M3), so one extension may not do.
+            let fresh = Box::pin(timeout(&self.context.runtime, limit, self.extend_until_decided())).await;
+            match fresh.transpose()? {
+                Some(fresh) if fresh.round.tally().hold_verdict() != HoldVerdict::Unclear => latest = fresh,
+                // Unless the runtime has stalled again, the nodes have had their time.
+                _ if began.elapsed() < 2 * limit => break,
+                _ => {}
+            }
         }
-        let slowest = self
-            .context
-            .nodes()
-            .iter()
-            .filter_map(|node| node.round_trip())
-            .max();
-        let limit = extra_time(slowest.unwrap_or_default());
-        // After a stall, votes count only once a heartbeat has succeeded (M3), so one extension may not do.
-        let fresh = Box::pin(timeout(&self.context.runtime, limit, self.extend_until_decided())).await;
-        let is_decided = |fresh: &Extended| fresh.round.tally().hold_verdict() != HoldVerdict::Unclear;
-        Ok(fresh.transpose()?.filter(is_decided))
+        Ok(latest)
+    }
+
+    /// Returns whether the lease needs a renewal before work begins, and could get more time from one.
+    fn has_missed_renewal(&self, round: &Round, max_until: Option<Moment>) -> bool {
+        let LockSettings {
+            watchdog, validity, ..
+        } = self.settings;
+        let deadline = round.t0 + validity;
+        watchdog
+            && is_too_short_for_rescue(deadline.since(self.context.clock.now()), validity)
+            && max_until.is_none_or(|until| deadline < until)
+            && round.tally().hold_verdict() != HoldVerdict::Refused
     }
 
     /// Extends the TTL of the stored description of the client that acquired the lock, because that client may have exited (H2). After a

@@ -12,6 +12,7 @@ use super::retry::retry_delay;
 use super::shared::SharedLease;
 use super::{Lease, LeaseHandle};
 use crate::options::LockSettings;
+use crate::protocol::ttl::is_too_short_for_rescue;
 use crate::sys::clock::Moment;
 use crate::sys::timer::sleep_until;
 
@@ -36,7 +37,9 @@ impl SharedLease {
     pub(crate) fn has_missed_renewal(&self) -> bool {
         let state = self.lock_current();
         let remaining = state.remaining(self.now());
-        !remaining.is_zero() && remaining < state.settings().validity / 3 && !state.is_capped()
+        !remaining.is_zero()
+            && is_too_short_for_rescue(remaining, state.settings().validity)
+            && !state.is_capped()
     }
 
     /// Makes up for a missed renewal, and retries until one is confirmed or the lease has ended. Cancel safe.

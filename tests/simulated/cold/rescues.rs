@@ -5,11 +5,11 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
-use std::task::ready;
+use std::task::{Poll, ready};
 
 use fastrand::Rng;
 use futures_util::poll;
-use quorlock::{LeaseHandle, LossReason, Occurrence, Redlock, RedlockBuilder, RunError};
+use quorlock::{Leadership, LeaseHandle, LossReason, Occurrence, Redlock, RedlockBuilder, RunError};
 use tokio::time::sleep;
 
 use super::gate::{Gate, Uninstall};
@@ -25,7 +25,7 @@ const ROUND_TRIP: u64 = 100;
 
 const RESCUES: Simulation = Simulation {
     scenario: run,
-    seeds: (32, 160),
+    seeds: (44, 220),
     events: &[
         "outlasted a node with replies unread",
         "late lock",
@@ -43,6 +43,9 @@ const RESCUES: Simulation = Simulation {
         "answered beside a task that blocks for long",
         "work dropped after a pause",
         "leader dropped after a pause",
+        "attached after two stalls",
+        "output of a lost term dropped",
+        "output of a whole term returned",
     ],
     rare_events: &[],
 };
@@ -123,7 +126,7 @@ fn ensure(is_true: bool, violation: &str) -> Result<(), String> {
 
 impl Holder {
     async fn play(&mut self, seed: u64, builder: RedlockBuilder) -> Result<(), String> {
-        let event = match seed % 32 {
+        let event = match seed % 44 {
             0..4 => self.lose_a_node_with_replies_unread(builder).await?,
             4 => self.stop_polling_a_late_call(builder).await?,
             5 => self.nest_in_an_old_lease(builder).await?,
@@ -136,7 +139,9 @@ impl Holder {
                 self.call_beside_a_blocking_task(kind % 4, kind >= 24, builder)
                     .await?
             }
-            kind => self.pause_beyond_the_deadline(kind % 4, builder).await?,
+            kind @ 28..32 => self.pause_beyond_the_deadline(kind % 4, builder).await?,
+            kind @ 32..40 => self.attach_beside_a_blocking_task(kind % 4 + 1, builder).await?,
+            kind => self.end_a_term(kind % 2 == 0, kind >= 42, builder).await?,
         };
         self.host.note(event, "");
         Ok(())
@@ -388,6 +393,76 @@ impl Holder {
         }
         answer.map_err(|error| format!("beside steps of {step}: {error}"))?;
         Ok("granted beside a blocking task")
+    }
+
+    /// Another task blocks the runtime after the attach's first request, and again after a later one.
+    async fn attach_beside_a_blocking_task(
+        &mut self,
+        later_request: u64,
+        builder: RedlockBuilder,
+    ) -> Result<&'static str, String> {
+        let client = self.connect(builder).await;
+        let detached = client.lock("job").await.unwrap().try_detach().unwrap().unwrap();
+        let mut call = pin!(client.attach(&detached));
+        let mut request = 0;
+        let outcome = loop {
+            if let Poll::Ready(outcome) = poll!(call.as_mut()) {
+                break outcome;
+            }
+            ensure(request < 100, "the attach does not answer")?;
+            sleep(ms(ROUND_TRIP)).await;
+            if request == 0 || request == later_request {
+                let percent = self.rng.u64(if request == 0 { 67..80 } else { 93..96 });
+                self.stall(TTL * percent / 100).await;
+            }
+            request += 1;
+        };
+        let Ok(lease) = outcome else {
+            return Ok("attach too late");
+        };
+        let remaining = lease.remaining();
+        ensure(
+            remaining > ms(TTL * 3 / 10),
+            &format!("only {remaining:?} are left"),
+        )?;
+        self.work(&[lease.handle()]).await?;
+        Ok(if request > later_request {
+            "attached after two stalls"
+        } else {
+            "late attach"
+        })
+    }
+
+    /// The leader's work learns of a break in its last poll, when nothing can drop it any more.
+    async fn end_a_term(
+        &mut self,
+        is_broken: bool,
+        resigns: bool,
+        builder: RedlockBuilder,
+    ) -> Result<&'static str, String> {
+        let client = self.connect(builder).await;
+        let operator = self.host.builder(&self.nodes).guard_window(ms(TTL)).ttl(ms(TTL));
+        let operator = operator.connect().await.unwrap();
+        let (lost_terms, terms) = (if is_broken { self.rng.u8(1..4) } else { 0 }, Cell::new(0));
+        let work = async |leadership: Leadership| {
+            terms.set(terms.get() + 1);
+            if terms.get() <= lost_terms {
+                operator.break_lock("job", leadership.owner()).await.unwrap();
+            }
+            let is_lost = leadership.extend().await.is_err();
+            if resigns {
+                let _ = leadership.resign().await;
+            }
+            is_lost
+        };
+        let is_lost = client.election("job").lead(work).await.unwrap();
+        ensure(!is_lost, "lead has returned the output of a lost term")?;
+        ensure(terms.get() == lost_terms + 1, "finished work was repeated")?;
+        Ok(if is_broken {
+            "output of a lost term dropped"
+        } else {
+            "output of a whole term returned"
+        })
     }
 
     /// After the pause, the work is ready to go on, and the runtime has not fired its timers yet.
