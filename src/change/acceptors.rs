@@ -29,8 +29,8 @@ const MAX_SWAP_ATTEMPTS: u32 = 4;
 pub(crate) struct Times {
     /// The proposer's guard window, plus the heartbeat period.
     pub(crate) window: Duration,
-    /// Whether the user has set the guard window. If not, a value stored on the nodes takes precedence.
-    pub(crate) is_window_set: bool,
+    /// The guard window that the user has set. Without one, a value stored on the nodes takes precedence.
+    pub(crate) own_window: Option<Duration>,
     /// Whether the restart guard is on.
     pub(crate) is_guarded: bool,
     /// The timeout for one request to a node, and also for the retries of a failed step.
@@ -171,7 +171,7 @@ impl Acceptors {
         // Each client registers its longest TTL on the nodes, but the nodes may have lost that registration. The stored guard
         // window bounds every lease even then.
         let stored_bound = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));
-        let own_bound = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
+        let own_bound = (self.times.own_window.is_some() || stored.is_none()).then_some(self.times.window);
         Survey {
             view: self.view.clone(),
             snapshots: addresses.into_iter().zip(snapshots).collect(),

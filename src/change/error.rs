@@ -88,6 +88,18 @@ pub enum ChangeError {
         /// How far the tokens are ahead.
         by: Duration,
     },
+    /// The nodes store a guard window above 30 s, and a member has an append-only file, but no node of the new
+    /// list has one. Give every client that [`guard_window`](crate::RedlockBuilder::guard_window), including
+    /// the proposer, and plan again.
+    #[error(
+        "no node of the new list has an append-only file, so {}. Then repeat the change with that setting",
+        risk_without_persistence(*window)
+    )]
+    #[non_exhaustive]
+    NoPersistence {
+        /// The stored window.
+        window: Duration,
+    },
 }
 
 impl ChangeError {
@@ -101,6 +113,15 @@ impl ChangeError {
                 | ChangeError::Outbid
         )
     }
+}
+
+/// Says what can happen to a stored window on nodes without an append-only file, and how to prevent it.
+pub(crate) fn risk_without_persistence(window: Duration) -> String {
+    let word = humantime::format_duration(window).to_string().replace(' ', "");
+    format!(
+        "a restart could erase the stored window, and a lock with a long TTL could get a second holder: give every \
+         client of this key prefix that guard window (QUORLOCK_GUARD_WINDOW={word})"
+    )
 }
 
 fn causes(faults: &[(Arc<str>, Fault)]) -> String {

@@ -25,6 +25,7 @@
 //
 // * `proposer.rs`: the entry point. Runs the steps of a change: begin, finish, undo.
 // * `plan.rs`: checks whether a change can begin, and estimates its waits.
+// * `persistence.rs`: checks that the new nodes can keep a long guard window.
 // * `survey.rs`: a snapshot of all nodes, and the rules for which nodes count towards a quorum.
 // * `acceptors.rs`: reads and updates the state on each node.
 // * `ballot.rs`: one round of Paxos.
@@ -40,6 +41,7 @@ mod ballot;
 mod error;
 pub(crate) mod marks;
 mod node_data;
+mod persistence;
 mod plan;
 mod prefixes;
 mod proposer;
@@ -50,6 +52,7 @@ mod way_out;
 pub use crate::protocol::set::agreed_view::AgreedView;
 pub(crate) use acceptors::{Acceptors, Times};
 pub use error::ChangeError;
+pub(crate) use error::risk_without_persistence;
 pub use marks::CopiedMarks;
 pub(crate) use node_data::RequestTimeout;
 pub use plan::Plan;

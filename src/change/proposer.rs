@@ -21,7 +21,7 @@ use super::acceptors::Acceptors;
 use super::error::ChangeError;
 use super::plan::Plan;
 use super::survey::{Survey, quorum_of};
-use super::{ballot, prefixes, transfer};
+use super::{ballot, persistence, prefixes, transfer};
 use crate::options::check_addresses;
 use crate::protocol::set::agreed_view::{AgreedView, List};
 use crate::sys::coop::cooperative;
@@ -42,6 +42,7 @@ pub struct Proposer {
     /// Whether a node of the new list stays excluded after it loses its data (pinned). `None` keeps the setting of the
     /// old list.
     pins_new_list: Option<bool>,
+    accepts_no_persistence: bool,
     on_step: Box<dyn Fn(Step) + Send + Sync>,
 }
 
@@ -67,6 +68,7 @@ impl Proposer {
         Proposer {
             acceptors,
             pins_new_list: None,
+            accepts_no_persistence: false,
             on_step: Box::new(drop),
         }
     }
@@ -90,6 +92,15 @@ impl Proposer {
     #[must_use]
     pub fn force(mut self, on: bool) -> Self {
         self.acceptors.is_forced = on;
+        self
+    }
+
+    /// Lets a change go on in spite of [`ChangeError::NoPersistence`]. Off by default. **Every client needs the
+    /// stored window as its own [`guard_window`](crate::RedlockBuilder::guard_window)**, or a lock can get a
+    /// second holder after the new nodes restart.
+    #[must_use]
+    pub fn accept_no_persistence(mut self, on: bool) -> Self {
+        self.accepts_no_persistence = on;
         self
     }
 
@@ -124,6 +135,9 @@ impl Proposer {
         let survey = self.acceptors.survey(&target).await;
         let is_pinned = self.pins_new_list.unwrap_or(survey.view.destination().is_pinned);
         let mut plan = Plan::new(survey, target, is_pinned)?;
+        if !self.accepts_no_persistence {
+            persistence::check(&self.acceptors, &plan).await?;
+        }
         if !plan.survey.view.members.has_addresses(&plan.target) {
             let (other_prefixes, unsearched) = prefixes::search(&self.acceptors, &plan.survey).await;
             plan.other_prefixes = other_prefixes;

@@ -7,6 +7,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 
 use super::Redlock;
 use super::operate::ADMIN_TIMEOUT;
+use crate::change::risk_without_persistence;
 use crate::node::{Agreement, Fault};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
@@ -57,22 +58,17 @@ pub enum WindowError {
         remaining: Duration,
     },
     /// No node has an append-only file, so a restart could erase the window while a long lease is valid. Give
-    /// every client that [`guard_window`](crate::RedlockBuilder::guard_window) instead. Nothing was changed.
-    #[error("{}. The window was not stored", risk_without_persistence(*window))]
+    /// every client that [`guard_window`](crate::RedlockBuilder::guard_window), including the one that stores it,
+    /// and repeat the call. Nothing was changed.
+    #[error(
+        "the window was not stored. No node has persistence by an append-only file, so {}. Then repeat this with that setting",
+        risk_without_persistence(*window)
+    )]
     #[non_exhaustive]
     NoPersistence {
         /// The rejected window.
         window: Duration,
     },
-}
-
-fn risk_without_persistence(window: Duration) -> String {
-    let word = humantime::format_duration(window).to_string().replace(' ', "");
-    format!(
-        "no node has persistence by an append-only file, so a restart could erase the stored window, and a lock \
-         with a long TTL could get a second holder: give every client of this key prefix that guard window \
-         (QUORLOCK_GUARD_WINDOW={word})"
-    )
 }
 
 /// A window to store, and the checks to skip.
@@ -99,8 +95,9 @@ impl Redlock {
     ///
     /// Nodes without an append-only file can forget the window when they all restart, and a long lease can then
     /// get a second holder. On such nodes, give every client that
-    /// [`guard_window`](crate::RedlockBuilder::guard_window). If no node has that file, a first window above
-    /// 30 s is refused. A window that is stored already can be changed, with a warning in the log.
+    /// [`guard_window`](crate::RedlockBuilder::guard_window). If no node has that file, a window above 30 s is
+    /// refused unless this client has it, too. A stored window that is above 30 s already can be changed, with a
+    /// warning in the log.
     ///
     /// # Errors
     /// [`WindowError`] if a node does not answer, a client may hold locks for longer than `window`, or the
@@ -190,23 +187,27 @@ impl Redlock {
         self.store_on_all_nodes(window.into()).await
     }
 
-    /// Refuses a first window above the default if a restart could erase it from all nodes. New clients would
-    /// then wait only for the default window, and could take a lock whose long lease is still valid.
+    /// Refuses to raise the window above the default if a restart could erase it from all nodes. New clients
+    /// would then wait only for the default window, and could take a lock whose long lease is still valid.
     async fn check_persistence(&self, change: WindowChange) -> Result<(), WindowError> {
         let window = change.window;
-        if change.accepts_no_persistence || window <= DEFAULT_GUARD_WINDOW {
+        // A caller that has the window as its own setting shows that the clients were given it.
+        let known_to_clients = DEFAULT_GUARD_WINDOW.max(self.inner.defaults.own_window());
+        if change.accepts_no_persistence || window <= known_to_clients {
             return Ok(());
         }
-        let lacks_file = self.on_all_nodes(|node| node.admin().lacks_append_only_file());
-        if lacks_file.await?.contains(&false) {
+        let files = self.on_all_nodes(|node| node.admin().has_append_only_file());
+        if files.await?.iter().any(|has_file| *has_file != Some(false)) {
             return Ok(());
         }
         let states = self.read_states().await?;
-        if states.iter().all(|state| state.window.is_none()) {
+        let ttl_limits = states.iter().filter_map(|state| Some(state.window?.shortest));
+        if ttl_limits.min().is_none_or(|limit| limit <= DEFAULT_GUARD_WINDOW) {
             return Err(WindowError::NoPersistence { window });
         }
-        // A stored window limits every TTL and cannot be removed, so the user has to be able to raise it.
-        log::warn!(target: LOG_TARGET, "{}", risk_without_persistence(window));
+        // The nodes allow long leases already, so a refusal would only keep the user from correcting the window.
+        let risk = risk_without_persistence(window);
+        log::warn!(target: LOG_TARGET, "no node has persistence by an append-only file, so {risk}");
         Ok(())
     }
 

@@ -47,6 +47,10 @@ pub(crate) struct Members {
     /// change: let a node that loses its data return after the restart guard, as in an unpinned set
     #[arg(long, group = "changing", conflicts_with = "pin")]
     pub(crate) no_pin: bool,
+    /// change: move a stored guard window above 30s to nodes without an append-only file. A restart of all nodes
+    /// can erase the window, so every client needs it as --guard-window, too
+    #[arg(long, group = "changing")]
+    pub(crate) accept_no_persistence: bool,
     /// change: only show the plan, and start the restart guard of new nodes
     #[arg(long, group = "changing")]
     pub(crate) dry_run: bool,
@@ -87,6 +91,10 @@ pub(crate) struct Window {
     pub(crate) window: Option<Duration>,
     #[command(flatten)]
     pub(crate) existing: Existing,
+    /// The guard window of the clients. A window up to this length is stored even if no node has an append-only
+    /// file [default: 30s]
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
+    pub(crate) guard_window: Option<Duration>,
     /// Shorten the window and all clients' registrations at once. Use it only if no lock is held for longer. A window of more than a
     /// day also needs it
     #[arg(long, requires = "window")]

@@ -51,7 +51,9 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
     let redlock = nodes::connect_to_all(existing, None, grace).await?;
     let stored_before = redlock.guard_window();
     let stored = match arguments.window {
-        Some(window) if arguments.accept_no_persistence => {
+        // The observer does not get `--guard-window`. That would lengthen its restart guards, and a long guard
+        // keeps it from lowering the window.
+        Some(window) if arguments.accept_no_persistence || arguments.guard_window >= Some(window) => {
             redlock.store_window_on_any_nodes(window, arguments.force).await
         }
         Some(window) if arguments.force => redlock.force_guard_window(window).await,
@@ -154,7 +156,7 @@ fn failure(error: &WindowError, clients: &ClientWindows) -> Failure {
         ),
         WindowError::NoPersistence { .. } => Failure::new(
             exit::MISCONFIGURED,
-            format!("{error}; to store it as well, add --accept-no-persistence"),
+            format!("{error}, or with --accept-no-persistence"),
         ),
         WindowError::InUse { .. } => Failure::new(
             exit::HELD,

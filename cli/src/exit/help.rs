@@ -165,7 +165,7 @@ Exit codes:
    71  the result could not be printed
    75  another change came first, or is under way
    78  more than one list of nodes is in use; a new node may not vote, is of another set, or its
-       clock is behind";
+       clock is behind; no new node has an append-only file to keep a long guard window";
 
 pub(crate) const INIT: &str = "\
 Exit codes:

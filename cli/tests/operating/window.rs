@@ -5,7 +5,7 @@ use std::time::Duration;
 use common::{eventually, tell};
 use futures_util::future::join_all;
 use quorlock::testbed::{Data, TestNode, Testbed};
-use quorlock::{AcquireError, ConfigError, Redlock};
+use quorlock::{AcquireError, ConfigError, Redlock, WindowError};
 use serde_json::json;
 
 use crate::support::{PATIENCE, ends, finish, json, on_all, outcome, text, with};
@@ -259,14 +259,65 @@ async fn first_long_window_is_refused_without_persistence() {
 }
 
 #[tokio::test]
-async fn stored_window_is_raised_without_persistence_with_a_warning() {
+async fn short_window_is_not_raised_above_the_default_without_persistence() {
     let testbed = without_persistence().await;
     let urls = testbed.urls();
-    let output = ends(&urls, "window 30s", 0).await;
-    assert!(!output.contains("persistence"), "{output}");
-    let output = ends(&urls, "window 5m", 0).await;
-    assert!(output.contains("QUORLOCK_GUARD_WINDOW=5m"), "{output}");
+    for line in ["window 10s", "window 30s"] {
+        let output = ends(&urls, line, 0).await;
+        assert!(!output.contains("persistence"), "{output}");
+    }
+    for line in ["window 5m", "window --force 5m", "window --guard-window 4m 5m"] {
+        let stderr = ends(&urls, line, 78).await;
+        for part in ["QUORLOCK_GUARD_WINDOW=5m", "repeat", "--accept-no-persistence"] {
+            assert!(stderr.contains(part), "{stderr}");
+        }
+    }
+    assert_eq!(json(&urls, &["window"]).await["window_ms"], 30_000);
+    ends(&urls, "window --accept-no-persistence 5m", 0).await;
     assert_eq!(json(&urls, &["window"]).await["window_ms"], 300_000);
+}
+
+/// The steps of production.md for nodes without an append-only file.
+#[tokio::test]
+async fn window_that_every_client_has_is_stored_without_persistence() {
+    for stored in [None, Some("window 30s")] {
+        let testbed = without_persistence().await;
+        let urls = testbed.urls();
+        ends(&urls, "init --yes", 0).await;
+        if let Some(line) = stored {
+            ends(&urls, line, 0).await;
+        }
+        for line in ["window 5m", "acquire --ttl 5m long"] {
+            let mut command = with(&urls, &Vec::from_iter(line.split(' ')));
+            command.env("QUORLOCK_GUARD_WINDOW", "5m");
+            let output = finish(command).await;
+            assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+        }
+        assert_eq!(json(&urls, &["window"]).await["window_ms"], 300_000);
+    }
+}
+
+#[tokio::test]
+async fn long_window_is_kept_lowered_or_raised_without_persistence_with_a_warning() {
+    let testbed = without_persistence().await;
+    let urls = testbed.urls();
+    ends(&urls, "window --accept-no-persistence 5m", 0).await;
+    for minutes in [5, 2, 3] {
+        let output = ends(&urls, &format!("window --force {minutes}m"), 0).await;
+        let advice = format!("QUORLOCK_GUARD_WINDOW={minutes}m");
+        assert!(output.contains(&advice), "{output}");
+        assert_eq!(json(&urls, &["window"]).await["window_ms"], minutes * 60_000);
+    }
+}
+
+/// With an own window of five minutes, a client would find these nodes in their restart guard.
+#[tokio::test]
+async fn longer_own_window_does_not_keep_the_tool_from_lowering_the_stored_one() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    ends(&urls, "window 30s", 0).await;
+    emptied_a_minute_ago(testbed.nodes()).await;
+    ends(&urls, "window --guard-window 5m 20s", 0).await;
 }
 
 #[tokio::test]
@@ -300,7 +351,7 @@ async fn accepting_no_persistence_skips_no_other_check() {
 }
 
 #[tokio::test]
-async fn the_library_refuses_a_first_long_window_without_persistence_and_warns_of_a_later_one() {
+async fn the_library_stores_a_long_window_without_persistence_only_if_it_has_that_window() {
     let (log, _guard) = common::log::Log::start();
     let testbed = without_persistence().await;
     let builder = common::builder().urls(testbed.urls()).observe();
@@ -316,6 +367,18 @@ async fn the_library_refuses_a_first_long_window_without_persistence_and_warns_o
     assert_eq!(json(&testbed.urls(), &["window"]).await["window_ms"], json!(null));
 
     redlock.set_guard_window(Duration::from_secs(30)).await.unwrap();
+    let refused = redlock.set_guard_window(MINUTES).await;
+    assert!(
+        matches!(refused, Err(WindowError::NoPersistence { .. })),
+        "{refused:?}"
+    );
+    assert_eq!(json(&testbed.urls(), &["window"]).await["window_ms"], 30_000);
+
+    let builder = common::builder().urls(testbed.urls()).guard_window(MINUTES);
+    let prepared = builder.connect_timeout(PATIENCE).connect().await.unwrap();
+    common::all_up(&prepared).await;
+    prepared.set_guard_window(MINUTES).await.unwrap();
+    assert_eq!(json(&testbed.urls(), &["window"]).await["window_ms"], 300_000);
     assert_eq!(log.lines("WARN", "QUORLOCK_GUARD_WINDOW"), 0);
     redlock.set_guard_window(MINUTES).await.unwrap();
     assert_eq!(log.lines("WARN", "QUORLOCK_GUARD_WINDOW=5m"), 1);

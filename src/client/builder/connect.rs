@@ -358,7 +358,7 @@ impl RedlockBuilder {
         let defaults = self.defaults.into_client_defaults();
         let times = Times {
             window: defaults.longest_ttl + heartbeat_period(defaults.own_window()),
-            is_window_set: defaults.guard_window.is_some(),
+            own_window: defaults.guard_window,
             is_guarded: defaults.restart_guard,
             timeout: self.connect_timeout,
         };

@@ -38,9 +38,11 @@ pub(super) async fn act(action: Action, arguments: &Members, report: &Report) ->
             "specify the change: --to, --add, --remove, --replace, --pin or --no-pin",
         ));
     }
-    if action != Action::Change && (has_change_options || arguments.dry_run || arguments.no_finish) {
+    let has_plan_options = arguments.accept_no_persistence || arguments.dry_run || arguments.no_finish;
+    if action != Action::Change && (has_change_options || has_plan_options) {
         return Err(Failure::usage(
-            "only `members change` accepts --to, --add, --remove, --replace, --pin, --no-pin, --dry-run and --no-finish",
+            "only `members change` accepts --to, --add, --remove, --replace, --pin, --no-pin, --accept-no-persistence, \
+             --dry-run and --no-finish",
         ));
     }
     if arguments.force {
@@ -146,6 +148,7 @@ pub(super) fn proposer(
     let report = report.clone();
     Ok(proposer
         .force(arguments.force)
+        .accept_no_persistence(arguments.accept_no_persistence)
         .on_step(move |step: Step| report_step(step, &report)))
 }
 
@@ -257,6 +260,12 @@ fn addresses(configs: &[NodeConfig]) -> Vec<Arc<str>> {
 async fn failure(error: ChangeError, proposer: &mut Proposer) -> Failure {
     let code = match error {
         ChangeError::Config(_) => return Failure::usage(error),
+        ChangeError::NoPersistence { .. } => {
+            return Failure::new(
+                exit::MISCONFIGURED,
+                format!("{error}, or with --accept-no-persistence"),
+            );
+        }
         ChangeError::Unavailable {
             fault: Fault::Unfit(_),
             ..
