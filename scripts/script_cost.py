@@ -248,10 +248,31 @@ def parked(node: Node) -> Iterator[tuple[str, float]]:
     inboxes.close()
 
 
+def shared(node: Node, kind: str, beside: int, size: int) -> tuple[str, float]:
+    """Readers or permits acquire one name in batches of `size`, and release it. `beside` others hold it throughout."""
+    key = f"quorlock:{kind}-{beside}-{size}"
+
+    def join(owner: int) -> tuple[str, bytes]:
+        share = "r" if kind == "reader" else f"{owner}/256"
+        now = time.time_ns() // 1000
+        return key, request("A", owner, f"600000 {share}", 1, now + 60_000_000, 0, now, 0, 0, 7, 1)
+
+    for owner in range(beside):
+        node.succeed([join(owner)], "#fence")
+    owners, pairs = range(beside, beside + size), REQUESTS // 8
+    node.instructions()
+    for _ in range(pairs // size):
+        node.succeed([join(owner) for owner in owners], "#fence")
+        node.succeed([(key, release(owner)) for owner in owners], "#queue#views")
+    return f"{kind}'s pair, " + (f"in a batch of {size}" if size > 1 else f"beside {beside}"), node.instructions() / pairs
+
+
 def measure(script: str) -> dict[str, float]:
     with running(script) as node:
         node.connection.ask("SET", RECORD, STAMP + " " + "0" * 64)
         costs = dict([*uncontended(node, 1), *uncontended(node, BATCH), free_lock(node), contended(node, False), contended(node, True)])
+        for beside, size in ((0, 1), (8, 1), (100, 1), (0, 100)):
+            costs |= dict(shared(node, kind, beside, size) for kind in ("reader", "permit"))
         return costs | dict(parked(node) if "#parked#views" in script else []) | dict([without_script(node)])
 
 

@@ -30,7 +30,7 @@ return function(request, queue_refusal, passes_reservations)
     -- If the key has this owner token, the request was resent, and counts as granted (A7).
     if holder ~= token then
       -- A value as short as a token is no group.
-      local group = #holder > WIDTH_TOKEN and require('group').read(holder)
+      local group = #holder > WIDTH_TOKEN and require('group').read(key, holder)
       if not group then return held_by(key, holder) end
       local refusal = require('group').against_writer(group) or queue_refusal
       if refusal then return refusal end

@@ -6,15 +6,16 @@ local queues, groups = require('queue'), require('group')
 local function last_permit_of(entry) return entry.last_permit:find('%x%x') and tonumber(entry.last_permit, 16) end
 
 -- Returns the numbers of the permits that are free for this entry. A handover asks for each entry, so the last result is kept.
-local known_group, known_limit, known_free
+local known_value, known_limit, known_free
 local function free_for(entry, group)
-  if group == known_group and entry.last_permit == known_limit then return known_free end
+  group = group or groups.empty()
+  if group.value == known_value and entry.last_permit == known_limit then return known_free end
   local taken, free = {}, {}
   for number in groups.taken_permits(group) do taken[tonumber(number)] = true end
   for number = 0, last_permit_of(entry) or 0 do
     if not taken[number] then free[#free + 1] = number end
   end
-  known_group, known_limit, known_free = group, entry.last_permit, free
+  known_value, known_limit, known_free = group.value, entry.last_permit, free
   return free
 end
 

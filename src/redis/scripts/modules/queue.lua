@@ -106,7 +106,7 @@ local function put(request, queue, entry)
   return index, true
 end
 
--- Returns whether the entry at this index must leave the lock to older entries (W2). A permit needs the lock's `group`.
+-- Returns whether the entry at this index must leave the lock to older entries (W2). A permit needs the lock's `group`, if any.
 local function must_yield(queue, index, entry, group)
   if entry.kind == KIND_PERMIT then return require('permits').are_kept(queue, index, entry, group) end
   if entry.kind == KIND_READER then

@@ -1,4 +1,4 @@
-//! The rules for readers and permits (B1 to B6), with stored values as `group.lua` spells them. All requests come from owner 1.
+//! The rules for readers and permits (B1 to B6), with stored values as `group.lua` spells them. Most requests come from owner 1.
 
 use super::*;
 
@@ -119,6 +119,29 @@ fn key_expires_with_its_latest_entry() {
         script.assert_group(&[(2, READER, other_ms), (1, READER, 10_000)]);
         assert_eq!(script.ttl(KEY), Resp::Integer(key_ms));
     }
+}
+
+#[test]
+fn release_leaves_the_key_the_latest_remaining_expiry() {
+    for other_ms in [2_000, 5_000, 9_000] {
+        let mut script = with_group(&[(2, READER, other_ms), (1, READER, 5_000), (3, READER, 1_000)]);
+        script.ask(release()).unwrap();
+        assert_eq!(script.ttl(KEY), Resp::Integer(other_ms));
+    }
+}
+
+#[test]
+fn entry_that_was_not_stored_stays_out_of_the_rest_of_its_call() {
+    let mut script = with_group(&[(2, READER, 5_000)]);
+    script.command(&["RPUSH", COUNTER, "data"]);
+    let answers = script.send_batch(&[
+        (owner(1), 'A', "20000 r", &[0, NOW, 0, NOW, LEAD, 0, 0, 0], ""),
+        (owner(3), 'S', "1000 r", &[0, NOW, 0], ""),
+        (owner(2), 'r', "", &[2], ""),
+    ]);
+    assert!(matches!(answers[0], Resp::Bulk(_)), "{answers:?}");
+    script.assert_group(&[(3, READER, 1_000)]);
+    assert_eq!(script.ttl(KEY), Resp::Integer(1_000));
 }
 
 #[test]

@@ -69,20 +69,28 @@ impl Script {
         numbers: &[i64],
         change: &str,
     ) -> Resp {
-        let (keys, mut args) =
-            lock_script::arguments(&self.incarnation, &[self.exchange(owner(1), release(), NOW)]);
-        args[0] = format!("{letter}{}{text}\0", sender.value()).into_bytes();
-        args[0].extend(numbers.iter().flat_map(|number| (*number as f64).to_le_bytes()));
-        args[0].extend(change.bytes());
+        self.send_batch(&[(sender, letter, text, numbers, change)])
+            .remove(0)
+    }
+
+    /// Sends several requests in one call. Each has the arguments of `send_as`.
+    pub(super) fn send_batch(&mut self, requests: &[(OwnerToken, char, &str, &[i64], &str)]) -> Vec<Resp> {
+        let exchanges = Vec::from_iter(requests.iter().map(|_| self.exchange(owner(1), release(), NOW)));
+        let (keys, mut args) = lock_script::arguments(&self.incarnation, &exchanges);
+        for (arg, (sender, letter, text, numbers, change)) in args.iter_mut().zip(requests) {
+            *arg = format!("{letter}{}{text}\0", sender.value()).into_bytes();
+            arg.extend(numbers.iter().flat_map(|number| (*number as f64).to_le_bytes()));
+            arg.extend(change.bytes());
+        }
         let reply = Runner::new(lock_script::text()).unwrap().run(
             &mut self.keyspace,
             keys.iter().map(Vec::as_slice),
             args.iter().map(Vec::as_slice),
         );
-        let Resp::Array(mut answers) = reply else {
+        let Resp::Array(answers) = reply else {
             panic!("{reply:?}")
         };
-        answers.remove(0)
+        answers
     }
 
     fn wait(&mut self, client: u64, kind: &str) -> Resp {
