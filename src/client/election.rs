@@ -30,6 +30,9 @@ const YIELD_DELAY: Duration = Duration::from_secs(2);
 /// The [promises](crate::docs::guarantees#the-promises) of a lock hold for an election. Like any holder, a leader may be paused
 /// beyond its term, so send the [term](Leadership::term) with each write.
 ///
+/// Several elections, such as one for each shard, all go to the process that starts first, unless you
+/// [spread them](crate::docs::library#one-leader).
+///
 /// ```no_run
 /// # use std::sync::Arc;
 /// # async fn schedule(_: &[String], _: quorlock::FencingToken) {}
