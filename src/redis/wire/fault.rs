@@ -98,10 +98,13 @@ impl ErrKind {
     }
 }
 
-/// Adapts the fault of a failed `SCAN`: a forbidden command is `+scan`, even if the error comes from a script.
+/// Adapts the fault of a failed `SCAN`: a forbidden command that the server does not name, as in a script, is
+/// `+scan`. A named permission stays, because the user may lack `+eval` or a key instead.
 pub(crate) fn of_scan(fault: Fault) -> Fault {
     match fault {
-        Fault::NoPermission { .. } if !fault.is_database_denied() => Fault::lacking("+scan"),
+        Fault::NoPermission {
+            needs: Permission::Unnamed,
+        } => Fault::lacking("+scan"),
         other => other,
     }
 }
