@@ -3,7 +3,7 @@
 //! A record is only information for operators. It never decides whether work runs.
 
 use std::num::NonZeroU8;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::owner::OwnerToken;
 use crate::schedule::occurrence::Occurrence;
@@ -23,6 +23,10 @@ pub struct JobRecord {
     pub period: Occurrence,
     /// The name of the last run's host.
     pub host: String,
+    /// The last run's `--name`. Never the default name, which contains the command.
+    pub name: Option<String>,
+    /// The last run's `--overdue-after`.
+    pub overdue_after: Option<Duration>,
     /// When the last run began.
     pub started: SystemTime,
     /// When and how the last run ended. `None` unless the run has reported that.
@@ -45,6 +49,8 @@ pub enum RunEnd {
     Exited(u8),
     /// The lease was lost.
     Lost,
+    /// `--max-hold` has ended the run.
+    TimeLimit,
 }
 
 /// What one node has under the key of a job's record.

@@ -22,6 +22,9 @@ const UNITS: [(CalendarUnit, &str, u32); 4] = [
 ];
 /// A record outlasts a month, so that an operator who returns from a holiday still finds a job that has stopped.
 const MIN_RECORD_LIFE: Duration = Duration::from_hours(35 * 24);
+/// Jobs with short periods can have countless names, so their records must not pile up. This covers a long
+/// weekend, so that the alert for such a job is still open when somebody looks.
+const FREQUENT_RECORD_LIFE: Duration = Duration::from_hours(4 * 24);
 
 /// The periods of a scheduled job.
 #[derive(Clone, Debug)]
@@ -73,11 +76,10 @@ impl Recurrence {
         Some((name, days))
     }
 
-    /// Returns how long the nodes keep a job's record. Jobs with short periods can have countless names, so
-    /// their records must not pile up.
+    /// Returns how long the nodes keep the record of a job that has no `--overdue-after`.
     pub(crate) fn record_life(&self) -> Duration {
         match self.length() {
-            length if length < HOUR => 3 * HOUR,
+            length if length < HOUR => FREQUENT_RECORD_LIFE,
             length => MIN_RECORD_LIFE.max(3 * length),
         }
     }
@@ -149,7 +151,7 @@ mod tests {
     #[test]
     fn record_lasts_three_periods_and_at_least_35_days_unless_periods_are_short() {
         for (recurrence, life) in [
-            (Recurrence::Fixed(HOUR - Duration::from_secs(1)), 3 * HOUR),
+            (Recurrence::Fixed(HOUR - Duration::from_secs(1)), 4 * DAY),
             (Recurrence::Fixed(HOUR), 35 * DAY),
             (calendar(CalendarUnit::Week, "UTC"), 35 * DAY),
             (calendar(CalendarUnit::Month, "UTC"), 93 * DAY),

@@ -18,13 +18,17 @@ pub(crate) struct Once {
     /// The time zone of --once-per day, week, month or year, such as Europe/Berlin [default: this host's]
     #[arg(long, value_name = "ZONE")]
     pub(crate) tz: Option<String>,
+    /// Count a job of --once-per as overdue after this long without a success, in `quorlock jobs` and in the alert. Give the longest
+    /// time between two successes, such as 27h for a daily job. It never decides whether the command runs [default: two periods]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) overdue_after: Option<Duration>,
     /// As --once-per, for the occurrence that your scheduler calls KEY: its scheduled time, or the number of a pipeline
     #[arg(long, value_name = "KEY")]
     pub(crate) once_for: Option<String>,
     /// How long the nodes remember a key of --once-for [default: 7days]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) remember: Option<Duration>,
-    /// Start the command at most N times (1 to 255) for a period or key, on all hosts together. With 1, it runs at most once
+    /// Start the command at most N times (1 to 255) for a period or key, on all hosts together. With 1, a failed run is not repeated
     /// [default: until it succeeds]
     #[arg(long, value_name = "N", value_parser = parse_attempts)]
     pub(crate) attempts: Option<NonZeroU8>,

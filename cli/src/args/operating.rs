@@ -87,7 +87,7 @@ pub(crate) struct Show {
 
 /// List the jobs of `run --once-per`, and what became of their last runs
 ///
-/// Failed jobs come first, and then those without a success in two periods. `quorlock show NAME` says more about one job. Takes no
+/// Failed jobs come first, and then overdue ones (see `run --overdue-after`). `quorlock show NAME` says more about one job. Takes no
 /// lock. Needs the permission +scan.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::JOBS)]

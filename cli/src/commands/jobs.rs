@@ -15,7 +15,7 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{out, scanning};
-use crate::survey::job_text::period_words;
+use crate::survey::job_text::{host_words, period_words, why_uncertain};
 use crate::survey::jobs::{self, Job, JobState};
 
 const HEADINGS: [&str; 7] = ["JOB", "STATE", "EXIT", "PER", "LAST RUN", "LAST SUCCESS", "HOST"];
@@ -60,7 +60,10 @@ async fn list(redlock: &Redlock, pattern: &str, report: &Report) -> Result<u8, F
         });
     let causes = causes(faults.iter().map(|(node, fault)| (&***node, *fault)));
     if !is_complete {
-        let what = format!("{causes}too few nodes could be read, so jobs and their last runs may be missing");
+        // If the scans have failed, their causes already name the permission.
+        let uncertain = found.iter().find(|job| job.0.is_uncertain && faults.is_empty());
+        let why = uncertain.map_or_else(|| "too few nodes could be read".to_owned(), why_uncertain);
+        let what = format!("{causes}{why}, so jobs and their last runs may be missing");
         return Err(Failure::new(exit::NO_QUORUM, what));
     }
     if !faults.is_empty() {
@@ -71,7 +74,9 @@ async fn list(redlock: &Redlock, pattern: &str, report: &Report) -> Result<u8, F
     }
     if found.is_empty() && !report.is_json() {
         let answer = format!(
-            "no job matches '{pattern}' under the key prefix '{}'\n",
+            "no job matches '{pattern}' under the key prefix '{}'\n\
+             Only `run --once-per` records its runs, since quorlock 0.5.0. For a job of the library or of an \
+             older release, try `quorlock show NAME`.\n",
             redlock.prefix_of_keys()
         );
         out::print(report, || Value::Null, || answer)?;
@@ -102,17 +107,25 @@ fn table(jobs: &[Job]) -> String {
 }
 
 fn row(job: &Job) -> [String; HEADINGS.len()] {
+    let run = job.last_run();
     let state = match job.state() {
         JobState::Running => "running".to_owned(),
         _ if job.is_out_of_attempts() => "no attempt left".to_owned(),
         JobState::NotStarted if job.is_overdue() => "overdue".to_owned(),
+        JobState::Lost if run.is_some_and(jobs::has_reached_time_limit) => "time limit".to_owned(),
         state => state.name().replace('_', " "),
     };
-    let run = job.last_run();
+    // In these states, the code would be the 0 of an earlier period, which looks like this period's success.
+    let has_exit_code = !matches!(
+        job.state(),
+        JobState::NotStarted | JobState::Attempted | JobState::Unknown
+    );
     let cells = [
         Some(job.0.resource.to_string()),
         Some(state),
-        job.last_exit_code().map(|code| code.to_string()),
+        job.last_exit_code()
+            .filter(|_| has_exit_code)
+            .map(|code| code.to_string()),
         job.0.recurrence.as_ref().map(period_words),
         run.map(|run| ago(run.started)),
         match job.unrecorded_success() {
@@ -120,7 +133,7 @@ fn row(job: &Job) -> [String; HEADINGS.len()] {
             Some(period) => Some(format!("for {period}")),
             None => job.last_success().map(ago),
         },
-        run.map(|run| run.host.clone()),
+        run.map(host_words),
     ];
     cells.map(|cell| escape_control_characters(cell.as_deref().unwrap_or(NO_VALUE)))
 }

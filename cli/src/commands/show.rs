@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::args::Show;
 use crate::connect::nodes::{self, observe_nodes};
 use crate::exit::{self, Failure};
-use crate::output::format::utc;
+use crate::output::format::{hours_or_days, utc};
 use crate::output::report::Report;
 use crate::output::{holder, out, scanning};
 use crate::survey::jobs::Job;
@@ -73,7 +73,11 @@ fn text(lock: &Inspection, job: Option<&Job>, current_periods: &[CurrentPeriod])
     if parts.is_empty() {
         return text_below(lock, &holder::brief_line(lock, false), &[]);
     }
-    let schedule = recurrence.map(|recurrence| format!("schedule: {}", job_text::schedule(recurrence)));
+    let mut schedule = recurrence.map(|recurrence| format!("schedule: {}", job_text::schedule(recurrence)));
+    if let Some(pause) = job.and_then(|job| job.0.record.as_ref()?.overdue_after) {
+        let pause = hours_or_days(pause);
+        schedule = schedule.map(|schedule| format!("{schedule}; overdue after {pause} without a success"));
+    }
     let mut lines = Vec::from_iter(schedule);
     lines.push(format!("lock: {}", holder::brief_line(lock, true)));
     text_below(lock, &parts.join("; "), &lines)

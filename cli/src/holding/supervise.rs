@@ -8,7 +8,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use quorlock::{LeaseHandle, Lost};
+use quorlock::{LeaseHandle, LossReason, Lost};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -43,6 +43,8 @@ pub(crate) enum Outcome {
     Lost {
         /// `false` if some of the command's processes are still running.
         is_stopped: bool,
+        /// Whether `--max-hold` has ended the lease.
+        is_time_limit: bool,
     },
 }
 
@@ -217,7 +219,10 @@ impl Supervision<'_> {
                 Decision::StopAll => {
                     self.report_loss(&wakeup, deadline.paused);
                     let latest = times.kill_at(Instant::from_std(lease.deadline()));
-                    return stop_command(job, latest, times, signals, self.report).await;
+                    return Outcome::Lost {
+                        is_stopped: stop_command(job, latest, times, signals, self.report).await,
+                        is_time_limit: matches!(&wakeup, Wakeup::Expiring(lost) if lost.reason == LossReason::MaxHold),
+                    };
                 }
             }
         }
@@ -329,14 +334,14 @@ fn schedule_reaper(job: &Job, times: Times, deadline: Instant) {
 }
 
 /// Stops all of the command's processes: sends SIGTERM now, and SIGKILL after `kill_after` or at `latest`,
-/// whichever is earlier.
+/// whichever is earlier. Returns whether all of them have ended.
 async fn stop_command(
     job: &mut Job,
     latest: Instant,
     times: Times,
     signals: &mut Signals,
     report: &Report,
-) -> Outcome {
+) -> bool {
     let now = Instant::now();
     let kill_at = latest.min(now + times.kill_after);
     job.reaper()
@@ -373,7 +378,7 @@ async fn stop_command(
                 if is_denial_final || first_kill_at.get_or_insert_with(Instant::now).elapsed() >= KILL_TIMEOUT {
                     job.take_terminal_back(true);
                     report.event(&Event::NotStopped { is_same_user });
-                    return Outcome::Lost { is_stopped: false };
+                    return false;
                 }
                 next_kill = Instant::now() + KILL_RETRY_INTERVAL;
             }
@@ -384,7 +389,7 @@ async fn stop_command(
     job.take_terminal_back(true);
     let cause = stop_cause(job);
     report.event(&Event::Stopped { killed, cause });
-    Outcome::Lost { is_stopped: true }
+    true
 }
 
 /// Only the exit status shows what has ended the command, because the command may have ended while this process did not run.

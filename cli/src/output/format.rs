@@ -81,3 +81,16 @@ pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -
 pub(crate) fn one_word(duration: Duration) -> String {
     humantime::format_duration(duration).to_string().replace(' ', "")
 }
+
+/// Formats a job's period as one word, in whole days if possible, and otherwise in hours and smaller units.
+/// [`one_word`] would print `1000h` as `1month11days5h26m24s`.
+pub(crate) fn hours_or_days(duration: Duration) -> String {
+    let hours = duration.as_secs() / 3_600;
+    let rest = duration.saturating_sub(Duration::from_hours(hours));
+    match (hours, rest.is_zero()) {
+        (0, _) => one_word(rest),
+        (_, false) => format!("{hours}h{}", one_word(rest)),
+        _ if hours.is_multiple_of(24) => format!("{}d", hours / 24),
+        _ => format!("{hours}h"),
+    }
+}

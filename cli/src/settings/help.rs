@@ -74,7 +74,14 @@ const HELP_GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Scheduled jobs",
-        &["once-per", "tz", "once-for", "remember", "attempts"],
+        &[
+            "once-per",
+            "tz",
+            "overdue-after",
+            "once-for",
+            "remember",
+            "attempts",
+        ],
     ),
     ("Supervision", &["kill-after", "signal", "hide-nodes"]),
     (

@@ -7,16 +7,16 @@ use quorlock::cli::{JobRecord, Recurrence, RunEnd};
 
 use super::jobs::{Job, JobState, zone_name};
 use crate::exit;
-use crate::output::format::{counted, one_word, utc};
+use crate::output::format::{counted, hours_or_days, utc};
 
-/// Returns the job's line, without its name. The caller must escape it, because it has the name of a host.
+/// Returns the job's line, without its name. The caller must escape it, because it has names of hosts and runs.
 pub(crate) fn line(job: &Job) -> String {
     let facts = &job.0;
     let Some(period) = &facts.period else {
         let why = if facts.has_unreadable_record {
-            "the job's record has an unknown format"
+            "the job's record has an unknown format".to_owned()
         } else {
-            "too few nodes could be read"
+            why_uncertain(job)
         };
         return format!("not known to be done: {why}");
     };
@@ -32,7 +32,7 @@ pub(crate) fn line(job: &Job) -> String {
         reasons(job)
     };
     if facts.is_uncertain {
-        parts.push("too few nodes could be read, so a later run may be missing".to_owned());
+        parts.push(format!("{}, so a later run may be missing", why_uncertain(job)));
     }
     if facts.has_unreadable_record {
         parts.push("a node has a record of an unknown format".to_owned());
@@ -41,6 +41,14 @@ pub(crate) fn line(job: &Job) -> String {
         line = format!("{line}: {}", parts.join("; "));
     }
     line
+}
+
+/// Says why some of the job's facts could not be read.
+pub(crate) fn why_uncertain(job: &Job) -> String {
+    match &job.0.missing_permission {
+        Some(rule) => format!("no permission to read the job's keys: the user needs {rule}"),
+        None => "too few nodes could be read".to_owned(),
+    }
 }
 
 /// Says why the current period is not done, and when the job last succeeded.
@@ -75,11 +83,22 @@ fn reasons(job: &Job) -> Vec<String> {
             None => "no success is recorded".to_owned(),
         });
     }
+    if job.is_overdue() {
+        parts.push("the job is overdue".to_owned());
+    }
     parts
 }
 
+/// Returns the run's host, and its `--name` if it had one.
+pub(crate) fn host_words(run: &JobRecord) -> String {
+    match &run.name {
+        Some(name) => format!("{} ({name})", run.host),
+        None => run.host.clone(),
+    }
+}
+
 fn run_words(job: &Job, run: &JobRecord) -> String {
-    let host = &run.host;
+    let host = host_words(run);
     let Some((ended, end)) = run.end else {
         let started = recent_time(run, run.started);
         return if job.0.is_running {
@@ -94,6 +113,7 @@ fn run_words(job: &Job, run: &JobRecord) -> String {
         RunEnd::Exited(exit::OK) => format!("interrupted by a signal {place}"),
         RunEnd::Exited(code) => format!("failed {place} with exit code {code}"),
         RunEnd::Lost => format!("lost its lease {place}"),
+        RunEnd::TimeLimit => format!("reached its time limit (--max-hold) {place}"),
     }
 }
 
@@ -110,10 +130,7 @@ pub(crate) fn schedule(recurrence: &Recurrence) -> String {
 pub(crate) fn period_words(recurrence: &Recurrence) -> String {
     match recurrence {
         Recurrence::Calendar(_) => recurrence.kind(),
-        Recurrence::Fixed(length) if length.as_secs().is_multiple_of(86_400) => {
-            format!("{}d", length.as_secs() / 86_400)
-        }
-        Recurrence::Fixed(length) => one_word(*length),
+        Recurrence::Fixed(length) => hours_or_days(*length),
     }
 }
 

@@ -3,7 +3,7 @@
 //! A mark wins over a record that disagrees with it, because only the marks decide whether a job runs, and
 //! because the library and older releases do a job without recording that.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use quorlock::cli::{self, JobRecord, Recurrence, RunEnd, ScheduledJob};
 use quorlock::{Locks, Occurrence};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::exit;
 use crate::output::format::{millis, time};
 
-/// A job is overdue without a success in this many periods. The alert `QuorlockJobOverdue` has the same number.
+/// The default of `--overdue-after`, in periods.
 const OVERDUE_PERIODS: u32 = 2;
 
 /// What has become of a job. A failure counts until the next run, also in a later period.
@@ -23,6 +23,7 @@ pub(crate) enum JobState {
     Failed,
     /// The command got a signal, and exited with 0.
     Interrupted,
+    /// The lease was lost, or `--max-hold` has ended it.
     Lost,
     /// The run has begun, and has lost its lock without reporting an end.
     Unreported,
@@ -68,7 +69,7 @@ impl Job {
             Some(None) => JobState::Unreported,
             Some(Some(RunEnd::Exited(exit::OK))) => JobState::Interrupted,
             Some(Some(RunEnd::Exited(_))) => JobState::Failed,
-            Some(Some(RunEnd::Lost)) => JobState::Lost,
+            Some(Some(RunEnd::Lost | RunEnd::TimeLimit)) => JobState::Lost,
             _ if job.is_uncertain || job.period.is_none() => JobState::Unknown,
             Some(_) if self.is_last_run_current() => JobState::NotMarked,
             _ if job.attempts > 0 => JobState::Attempted,
@@ -90,8 +91,13 @@ impl Job {
     pub(crate) fn is_overdue(&self) -> bool {
         self.0.record.as_ref().is_some_and(|record| {
             let since = self.last_success().unwrap_or(record.first_start);
-            since.elapsed().unwrap_or_default() > OVERDUE_PERIODS * record.recurrence.length()
+            since.elapsed().unwrap_or_default() > overdue_after(record)
         })
+    }
+
+    /// Returns how long the job may go without a success. `None` without a record.
+    pub(crate) fn overdue_after(&self) -> Option<Duration> {
+        self.0.record.as_ref().map(overdue_after)
     }
 
     /// Returns whether the period is not done, and a run with the last run's `--attempts` would not start.
@@ -160,6 +166,7 @@ impl Job {
         let is_known = self.is_done() || job.period.is_some() && !job.is_uncertain;
         json!({
             "resource": &*job.resource, "state": self.state().name(), "is_overdue": self.is_overdue(),
+            "overdue_after_ms": self.overdue_after().map(millis),
             "once_per": recurrence.map(Recurrence::kind), "zone": recurrence.map(zone_name),
             "period_ms": recurrence.map(|recurrence| millis(recurrence.length())),
             "period": job.period.as_ref().map(Occurrence::to_string), "is_done": is_known.then(|| self.is_done()),
@@ -171,17 +178,29 @@ impl Job {
     }
 }
 
+fn overdue_after(record: &JobRecord) -> Duration {
+    record
+        .overdue_after
+        .unwrap_or(OVERDUE_PERIODS * record.recurrence.length())
+}
+
+/// Returns whether `--max-hold` has ended the run.
+pub(crate) fn has_reached_time_limit(run: &JobRecord) -> bool {
+    matches!(run.end, Some((_, RunEnd::TimeLimit)))
+}
+
 fn run_document(run: &JobRecord) -> Value {
     let outcome = run.end.map(|(_, end)| match end {
         RunEnd::Succeeded => "succeeded",
         RunEnd::Exited(exit::OK) => "interrupted",
         RunEnd::Exited(_) => "failed",
-        RunEnd::Lost => "lease_lost",
+        RunEnd::Lost | RunEnd::TimeLimit => "lease_lost",
     });
     json!({
         "host": run.host, "period": run.period.to_string(), "started": time(run.started),
         "ended": run.end.map(|(ended, _)| time(ended)), "outcome": outcome, "exit_code": exit_code(run),
-        "max_attempts": run.max_attempts,
+        "max_attempts": run.max_attempts, "name": run.name,
+        "has_reached_time_limit": has_reached_time_limit(run),
     })
 }
 
@@ -189,7 +208,7 @@ fn exit_code(run: &JobRecord) -> Option<u8> {
     run.end.map(|(_, end)| match end {
         RunEnd::Succeeded => exit::OK,
         RunEnd::Exited(code) => code,
-        RunEnd::Lost => exit::LOST,
+        RunEnd::Lost | RunEnd::TimeLimit => exit::LOST,
     })
 }
 

@@ -14,7 +14,7 @@ use crate::output::holder;
 
 /// The maximum number of locks whose details a snapshot keeps for display. Further locks are only counted.
 pub(crate) const MAX_SHOWN_LOCKS: usize = 200;
-/// The maximum number of jobs that a snapshot keeps. Each job costs Prometheus four time series.
+/// The maximum number of jobs that a snapshot keeps. Each job costs Prometheus six time series.
 pub(crate) const MAX_SHOWN_JOBS: usize = 1_000;
 
 /// A listing of all locks, whose result can be read before its end.

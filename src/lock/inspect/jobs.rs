@@ -9,6 +9,7 @@ use crate::node::job_record::{JobRecord, RunEnd, StoredJob};
 use crate::node::votes::Votes;
 use crate::node::{Fault, KeyState, KeyValue};
 use crate::protocol::quorum::quorum;
+use crate::redis::wire::fault::missing_rule;
 use crate::schedule::occurrence::{Occurrence, Progress};
 use crate::schedule::period::{self, DoneMark, Period};
 use crate::schedule::recurrence::Recurrence;
@@ -40,6 +41,8 @@ pub struct ScheduledJob {
     pub is_running: bool,
     /// Whether fewer than a quorum of nodes could be read, so that a run or a mark may be missing.
     pub is_uncertain: bool,
+    /// The ACL rule for lack of which a node has refused to read the job's keys.
+    pub missing_permission: Option<String>,
 }
 
 impl Inspector {
@@ -92,7 +95,7 @@ impl Inspector {
             members: &members,
         };
         let keys = occurrences.iter().map(|occurrence| mark_key(key, occurrence));
-        let states = reader.read_states(keys.collect()).await;
+        let (states, _) = reader.read_states(keys.collect()).await;
         let verdicts = occurrences.iter().zip(&states).map(|(occurrence, states)| {
             let is_done = progress(occurrence, states) == Progress::Done;
             (is_done || reader.is_quorum_readable(states)).then_some(is_done)
@@ -127,7 +130,9 @@ impl JobReader<'_> {
             let read = move || inspector.with_timeout(inspector.nodes[node].admin().jobs(keys));
             inspector.read_node(node, read)
         });
-        let copies = by_key(keys.len(), join_all(reads).await);
+        let answers = join_all(reads).await;
+        let missing_permission = self.missing_permission(&answers);
+        let copies = by_key(keys.len(), answers);
         let jobs = keys.iter().zip(copies).map(|(key, copies)| {
             let is_uncertain = copies.len() < self.quorum();
             let has_unreadable_record = copies.iter().any(|copy| matches!(copy, StoredJob::Unreadable));
@@ -146,6 +151,7 @@ impl JobReader<'_> {
                 marked_done: None,
                 is_running: false,
                 is_uncertain,
+                missing_permission: missing_permission.clone(),
             }
         });
         jobs.collect()
@@ -161,7 +167,7 @@ impl JobReader<'_> {
             })
             .unzip();
         keys.push(key.into());
-        let states = self.read_states(keys).await;
+        let (states, _) = self.read_states(keys).await;
         let (lock, notes) = states.split_last()?;
         let latest = |states: &[KeyState]| marks(states).max_by_key(|mark| mark.end_ms);
         let mut notes = calendars.iter().zip(notes);
@@ -200,8 +206,11 @@ impl JobReader<'_> {
                 .and_then(|periods| periods.containing(now));
             places.push(add_keys(job, self.key_of(job), &mut keys));
         }
-        let states = self.read_states(keys).await;
+        let (states, missing_permission) = self.read_states(keys).await;
         for (job, places) in jobs.iter_mut().zip(places) {
+            if job.missing_permission.is_none() {
+                job.missing_permission.clone_from(&missing_permission);
+            }
             let (Some(period), Some(current)) = (&job.period, places.current) else {
                 continue;
             };
@@ -229,17 +238,25 @@ impl JobReader<'_> {
         }
     }
 
-    /// Returns for each key its states on the nodes that have answered.
-    async fn read_states(&self, keys: Vec<Arc<str>>) -> Vec<Vec<KeyState>> {
+    /// Returns for each key its states on the nodes that have answered, and the ACL rule that another node
+    /// has asked for.
+    async fn read_states(&self, keys: Vec<Arc<str>>) -> (Vec<Vec<KeyState>>, Option<String>) {
         if keys.is_empty() {
-            return Vec::new();
+            return (Vec::new(), None);
         }
         let keys: Arc<[Arc<str>]> = keys.into();
         let reads = self
             .members
             .iter()
             .map(|&node| self.inspector.read(node, keys.clone()));
-        by_key(keys.len(), join_all(reads).await)
+        let answers = join_all(reads).await;
+        let missing_permission = self.missing_permission(&answers);
+        (by_key(keys.len(), answers), missing_permission)
+    }
+
+    fn missing_permission<T>(&self, answers: &[Result<T, Fault>]) -> Option<String> {
+        let mut faults = answers.iter().filter_map(|answer| answer.as_ref().err());
+        faults.find_map(|fault| missing_rule(fault, &self.inspector.prefix))
     }
 
     fn is_quorum_readable(&self, states: &[KeyState]) -> bool {

@@ -3,7 +3,7 @@
 
 use std::num::NonZeroU8;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
@@ -17,8 +17,13 @@ use crate::redis::wire::resp::{self, Value};
 use crate::schedule::period;
 use crate::schedule::recurrence::Recurrence;
 
-/// The characters that are percent-encoded in the names of hosts and zones.
+/// The characters that are percent-encoded in the names of hosts, runs and zones.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
+
+// The optional fields. They follow the host, where readers that do not know them ignore them.
+const NAME_FIELD: &str = "name=";
+const OVERDUE_AFTER_FIELD: &str = "overdue_after=";
+const TIME_LIMIT_FIELD: &str = "lost=max_hold";
 
 /// Returns the key of the record of the job whose lock has this key.
 pub(crate) fn key(lock: &str) -> String {
@@ -32,7 +37,9 @@ pub(crate) fn store(
     key: String,
     record: &JobRecord,
 ) -> BoxFuture<'static, Result<(), Fault>> {
-    let life = record.recurrence.record_life().as_millis();
+    // The record must outlast the longest pause, or the job would be forgotten before it is overdue.
+    let pause = record.overdue_after.unwrap_or_default();
+    let life = record.recurrence.record_life().saturating_add(pause).as_millis();
     // The script goes by its text, because nobody would be there to repeat the call after `NOSCRIPT`.
     let command = STORE_JOB.by_text(&[key], &[encode(record), life.to_string()]);
     let mut answer = async move { pipeline.ask_one(command).await.map(drop) }.boxed();
@@ -73,7 +80,7 @@ fn encode(record: &JobRecord) -> String {
     let millis = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let escaped = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
     let recurrence = &record.recurrence;
-    [
+    let mut fields = vec![
         "1".to_owned(),
         millis(record.first_start).to_string(),
         record.last_success.map_or(0, millis).to_string(),
@@ -82,7 +89,7 @@ fn encode(record: &JobRecord) -> String {
         match record.end {
             None => "-".to_owned(),
             Some((_, RunEnd::Succeeded)) => "done".to_owned(),
-            Some((_, RunEnd::Lost)) => "lost".to_owned(),
+            Some((_, RunEnd::Lost | RunEnd::TimeLimit)) => "lost".to_owned(),
             Some((_, RunEnd::Exited(code))) => code.to_string(),
         },
         millis(record.started).to_string(),
@@ -93,8 +100,17 @@ fn encode(record: &JobRecord) -> String {
         escaped(recurrence.zone().iana_name().unwrap_or("-")),
         recurrence.offset_at(record.invoked).to_string(),
         escaped(&record.host),
-    ]
-    .join(" ")
+    ];
+    if let Some(name) = &record.name {
+        fields.push(format!("{NAME_FIELD}{}", escaped(name)));
+    }
+    if let Some(overdue_after) = record.overdue_after {
+        fields.push(format!("{OVERDUE_AFTER_FIELD}{}", overdue_after.as_millis()));
+    }
+    if matches!(record.end, Some((_, RunEnd::TimeLimit))) {
+        fields.push(TIME_LIMIT_FIELD.to_owned());
+    }
+    fields.join(" ")
 }
 
 /// Returns `None` for a value of an unknown format. Ignores further fields, which a later release may add.
@@ -106,12 +122,7 @@ fn decode(text: &str) -> Option<JobRecord> {
     let last_success = Some(time(fields.next()?)?).filter(|time| *time != UNIX_EPOCH);
     let order = fields.next()?.parse().ok()?;
     let ended = time(fields.next()?)?;
-    let end = match fields.next()? {
-        "-" => None,
-        "done" => Some(RunEnd::Succeeded),
-        "lost" => Some(RunEnd::Lost),
-        code => Some(RunEnd::Exited(code.parse().ok()?)),
-    };
+    let outcome = fields.next()?;
     let started = time(fields.next()?)?;
     let owner = OwnerToken::from_value(fields.next()?)?;
     let max_attempts = NonZeroU8::new(fields.next()?.parse().ok()?);
@@ -119,12 +130,25 @@ fn decode(text: &str) -> Option<JobRecord> {
     let invoked = time(fields.next()?)?;
     let zone = unescaped(fields.next()?);
     let recurrence = Recurrence::restore(kind, &zone, fields.next()?.parse().ok()?, invoked)?;
+    let host = unescaped(fields.next()?);
+    let optional = Vec::from_iter(fields);
+    let value_of = |name: &str| optional.iter().find_map(|field| field.strip_prefix(name));
+    let overdue_after_ms = value_of(OVERDUE_AFTER_FIELD).and_then(|millis| millis.parse().ok());
+    let end = match outcome {
+        "-" => None,
+        "done" => Some(RunEnd::Succeeded),
+        "lost" if optional.contains(&TIME_LIMIT_FIELD) => Some(RunEnd::TimeLimit),
+        "lost" => Some(RunEnd::Lost),
+        code => Some(RunEnd::Exited(code.parse().ok()?)),
+    };
     Some(JobRecord {
         first_start,
         last_success,
         period: recurrence.containing(invoked)?,
         recurrence,
-        host: unescaped(fields.next()?),
+        host,
+        name: value_of(NAME_FIELD).map(unescaped),
+        overdue_after: overdue_after_ms.map(Duration::from_millis),
         started,
         end: end.map(|end| (ended, end)),
         max_attempts,
@@ -150,6 +174,21 @@ mod tests {
         assert_eq!(record.end.unwrap().1, RunEnd::Exited(1));
         assert_eq!(encode(&record), RECORD);
         assert_eq!(encode(&decode(&format!("{RECORD} later")).unwrap()), RECORD);
+    }
+
+    #[test]
+    fn optional_fields_round_trip() {
+        let lost = RECORD.replacen(" 1 ", " lost ", 1);
+        assert_eq!(decode(&lost).unwrap().end.unwrap().1, RunEnd::Lost);
+        let text = format!("{lost} name=west%20lost=max_hold overdue_after=97200000 lost=max_hold");
+        let record = decode(&text).unwrap();
+        assert_eq!(record.name.as_deref(), Some("west lost=max_hold"));
+        assert_eq!(record.overdue_after, Some(Duration::from_hours(27)));
+        assert_eq!(record.end.unwrap().1, RunEnd::TimeLimit);
+        assert_eq!(encode(&record), text);
+
+        let unknown = format!("{lost} later overdue_after=soon lost=otherwise");
+        assert_eq!(encode(&decode(&unknown).unwrap()), lost);
     }
 
     #[test]

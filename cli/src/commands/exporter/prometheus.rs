@@ -193,6 +193,16 @@ fn write_job_metrics(text: &mut MetricsText, survey: &Survey) {
         per_job(|job| job.last_exit_code().map(f64::from)),
     );
     text.gauge(
+        "job_failed",
+        "1 if the job's last run has failed, was interrupted, has lost its lease or has reported no end.",
+        per_job(|job| Some(flag(job.has_failed()))),
+    );
+    text.gauge(
+        "job_overdue_after_seconds",
+        "How long the job may go without a success.",
+        per_job(|job| Some(job.overdue_after()?.as_secs_f64())),
+    );
+    text.gauge(
         "job_period_seconds",
         "The length of the job's period.",
         per_job(|job| Some(job.0.recurrence.as_ref()?.length().as_secs_f64())),

@@ -185,7 +185,7 @@ impl Candidate<'_> {
             end_term();
             self.systemd.enter(Phase::Busy);
             match outcome {
-                Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {
+                Outcome::Lost { is_stopped: true, .. } if !signals.has_received(&STOP) => {
                     let was_asked_to_stop = lease.is_held();
                     drop(leadership);
                     if was_asked_to_stop
@@ -196,7 +196,9 @@ impl Candidate<'_> {
                         return Ok(End::by(signal));
                     }
                 }
-                Outcome::Lost { is_stopped: false } => {
+                Outcome::Lost {
+                    is_stopped: false, ..
+                } => {
                     // The child command could not be killed. Skip the destructor, which would delete the keys: until
                     // they expire, the remaining keys help to keep the next leader from starting.
                     std::mem::forget(leadership);

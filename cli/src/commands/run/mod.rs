@@ -52,7 +52,7 @@ pub(crate) async fn run(arguments: Run, late_files: &LateFiles, report: &Report)
             min = one_word(min_hold),
         )));
     }
-    let scheduled = ScheduledRun::now(&arguments.once, report)?;
+    let scheduled = ScheduledRun::now(&arguments.once, arguments.lock.name.as_deref(), report)?;
     let scheduled = scheduled.as_ref();
     if scheduled.is_some() && (arguments.lock.shared || arguments.lock.permits.is_some()) {
         return Err(Failure::usage(
@@ -160,7 +160,13 @@ async fn with_nodes(
         Err(failure) => failure.code == exit::LOST,
     };
     drop(spreading);
-    if matches!(outcome, Ok(Outcome::Lost { is_stopped: false })) {
+    if matches!(
+        outcome,
+        Ok(Outcome::Lost {
+            is_stopped: false,
+            ..
+        })
+    ) {
         // The child command could not be killed. Leave the remaining keys on the nodes, where they help to block the
         // next holder until they expire.
         let _ = lease.try_detach();

@@ -17,6 +17,7 @@ use crate::exit::{self, Failure};
 use crate::holding::supervise::{Outcome, still_held};
 use crate::holding::times::Times;
 use crate::output::event::{Event, EventLevel};
+use crate::output::format::hours_or_days;
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
@@ -24,6 +25,8 @@ use crate::process::signals::Signals;
 const MAX_KEY_BYTES: usize = 200;
 /// The default of `--remember`.
 const DEFAULT_REMEMBER: Duration = Duration::from_hours(7 * 24);
+/// The maximum of `--overdue-after`, which lengthens the life of the job's record.
+const MAX_OVERDUE_AFTER: Duration = Duration::from_hours(3_650 * 24);
 /// The length of "1month" in a parsed duration: 30.44 days.
 const SECONDS_PER_MONTH: u64 = 2_630_016;
 /// The length of "1year" in a parsed duration: 365.25 days.
@@ -43,12 +46,34 @@ fn check_key(key: &str) -> Result<(), Failure> {
     Err(Failure::usage(format!("the key of --once-for {problem}")))
 }
 
+/// Rejects an `--overdue-after` that is out of bounds. A value below the period was probably meant as a grace
+/// time, and would make a healthy job overdue in each period.
+fn check_overdue_after(overdue_after: Duration, period: Duration) -> Result<(), Failure> {
+    if overdue_after < period {
+        return Err(Failure::usage(format!(
+            "--overdue-after is shorter than the job's period, which can last {period}. It counts from the \
+             last success, so give the longest time between two runs plus a margin, such as 27h for a daily job",
+            period = hours_or_days(period),
+        )));
+    }
+    if overdue_after > MAX_OVERDUE_AFTER {
+        let limit = hours_or_days(MAX_OVERDUE_AFTER);
+        return Err(Failure::usage(format!(
+            "--overdue-after is too long: use at most {limit}"
+        )));
+    }
+    Ok(())
+}
+
 /// One run of a scheduled job: its occurrence, and the time at which this process started it.
 pub(crate) struct ScheduledRun {
     pub(crate) occurrence: Occurrence,
     started: SystemTime,
     /// `None` with `--once-for`, whose runs are not recorded, because their locks can have countless names.
     recurrence: Option<Recurrence>,
+    overdue_after: Option<Duration>,
+    /// The `--name` that the user has given.
+    name: Option<String>,
 }
 
 /// What the holder of a scheduled job's lock does.
@@ -62,7 +87,11 @@ impl ScheduledRun {
     /// `--once-for`.
     ///
     /// The period is determined by this host's clock, because the host's scheduler uses the same clock to start the job.
-    pub(crate) fn now(once: &Once, report: &Report) -> Result<Option<ScheduledRun>, Failure> {
+    pub(crate) fn now(
+        once: &Once,
+        name: Option<&str>,
+        report: &Report,
+    ) -> Result<Option<ScheduledRun>, Failure> {
         let started = SystemTime::now();
         let mut recurrence = None;
         let occurrence = match (once.once_per, &once.once_for) {
@@ -77,6 +106,11 @@ impl ScheduledRun {
             }
             (None, _) if once.tz.is_some() => {
                 return Err(Failure::usage("--tz needs --once-per day, week, month or year"));
+            }
+            (None, _) if once.overdue_after.is_some() => {
+                return Err(Failure::usage(
+                    "--overdue-after needs --once-per, because only such jobs are recorded",
+                ));
             }
             (_, None) if once.remember.is_some() => {
                 return Err(Failure::usage("--remember needs --once-for"));
@@ -104,10 +138,15 @@ impl ScheduledRun {
         if let Some(max_attempts) = once.attempts {
             occurrence = occurrence.attempts(max_attempts);
         }
+        if let (Some(overdue_after), Some(recurrence)) = (once.overdue_after, &recurrence) {
+            check_overdue_after(overdue_after, recurrence.length())?;
+        }
         Ok(Some(ScheduledRun {
             occurrence,
             started,
             recurrence,
+            overdue_after: once.overdue_after,
+            name: name.filter(|name| !name.is_empty()).map(str::to_owned),
         }))
     }
 
@@ -131,7 +170,15 @@ impl ScheduledRun {
         };
         let mut recorder = self.recurrence.clone().map(|recurrence| {
             let host = uname().nodename().to_string_lossy().into_owned();
-            RunRecorder::start(lease, host, recurrence, self.occurrence.clone(), self.started)
+            RunRecorder::start(
+                lease,
+                host,
+                self.name.clone(),
+                recurrence,
+                self.overdue_after,
+                self.occurrence.clone(),
+                self.started,
+            )
         });
         let mut outcome = command(signals).await;
         let has_succeeded = matches!(outcome, Ok(Outcome::Ended(End::Code(exit::OK))));
@@ -254,6 +301,9 @@ impl ScheduledRun {
 /// Returns how the job's record describes a run that does not count as done.
 fn unsuccessful_end(outcome: &Result<Outcome, Failure>) -> RunEnd {
     match outcome {
+        Ok(Outcome::Lost {
+            is_time_limit: true, ..
+        }) => RunEnd::TimeLimit,
         Ok(Outcome::Lost { .. }) | Err(Failure { code: exit::LOST, .. }) => RunEnd::Lost,
         Ok(Outcome::Ended(End::Code(code) | End::Caught(code))) | Err(Failure { code, .. }) => {
             RunEnd::Exited(*code)

@@ -7,7 +7,7 @@ use crate::one_node;
 use crate::operating::exporter::{exporter, get};
 use crate::support::{ends, eventually};
 
-fn sample(metrics: &str, name: &str, resource: &str) -> Option<u64> {
+pub(super) fn sample(metrics: &str, name: &str, resource: &str) -> Option<u64> {
     let series = format!("quorlock_exporter_job_{name}{{resource=\"{resource}\"}} ");
     metrics
         .lines()
@@ -31,6 +31,7 @@ async fn jobs_are_served_until_they_are_forgotten() {
     );
     for (resource, code) in [("stopped", 0), ("failing", 1)] {
         assert_eq!(sample(&metrics, "last_exit_code", resource), Some(code));
+        assert_eq!(sample(&metrics, "failed", resource), Some(code));
         assert_eq!(sample(&metrics, "period_seconds", resource), Some(86_400));
     }
     assert_has(

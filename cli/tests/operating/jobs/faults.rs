@@ -60,6 +60,41 @@ async fn the_documented_permissions_suffice() {
 }
 
 #[tokio::test]
+async fn a_missing_permission_for_the_jobs_keys_is_named() {
+    let testbed = one_node().await;
+    ends(&testbed.urls(), &daily("job -- false"), 1).await;
+    let common = [
+        "+scan",
+        "resetkeys",
+        "~quorlock:#*",
+        "~quorlock:*#client",
+        "~quorlock:job",
+    ];
+    let without_record = user(&testbed, &[&common[..], &["~quorlock:job#[^j]*"]].concat()).await;
+    let mut answers = vec![
+        first_line(&without_record, "job").await,
+        ends(&without_record, "jobs", 69).await,
+    ];
+    let without_marks = user(&testbed, &[&common[..], &["~quorlock:job#[^d]*"]].concat()).await;
+    answers.push(ends(&without_marks, "jobs", 69).await);
+    for answer in answers {
+        assert_has(&answer, &["the user needs ~quorlock:*"]);
+        assert!(!answer.contains("too few nodes"), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_user_who_may_scan_but_run_no_script_is_told_of_eval() {
+    let testbed = one_node().await;
+    ends(&testbed.urls(), &daily("job -- false"), 1).await;
+    let urls = user(&testbed, &["+scan", "-eval", "-evalsha"]).await;
+    for command in ["locks", "jobs", "show --marks job"] {
+        let answer = ends(&urls, command, 69).await;
+        assert!(answer.contains("+eval") && !answer.contains("+scan"), "{answer}");
+    }
+}
+
+#[tokio::test]
 async fn a_record_that_cannot_be_written_changes_nothing() {
     let testbed = one_node().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);

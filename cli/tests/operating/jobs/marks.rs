@@ -51,7 +51,7 @@ async fn an_old_mark_of_a_fixed_length_still_tells_of_its_success() {
     assert_eq!(
         first_line(&urls, "job").await,
         format!(
-            "job: not done for {}: no start is recorded; last success for {}",
+            "job: not done for {}: no start is recorded; last success for {}; the job is overdue",
             year(0),
             year(3)
         )

@@ -3,6 +3,7 @@
 mod exporter;
 mod faults;
 mod marks;
+mod overdue;
 mod states;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

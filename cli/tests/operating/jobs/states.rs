@@ -5,10 +5,12 @@ use common::tell;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::exporter::sample;
 use super::{
     ORDER, age_record, assert_has, daily, day, edit, first_line, job, key, listed, start, stored,
     succeed_earlier, zone,
 };
+use crate::operating::exporter::{exporter, get};
 use crate::support::{ends, finish, holder, on_all, text, with};
 use crate::{one_node, testbed};
 
@@ -72,9 +74,9 @@ async fn done_failed_used_up_and_unstarted_jobs_are_told_apart() {
             "failed|failed|1|day",
             "used-up|no attempt left|1|day",
             "yesterday|failed|1|day",
-            "stopped|overdue|0|day",
+            "stopped|overdue|-|day",
             "done|done|0|day",
-            "idle|not started|0|day",
+            "idle|not started|-|day",
         ]
     );
     assert_eq!(listed(&urls, "*d").await.len(), 2);
@@ -133,6 +135,80 @@ async fn running_killed_lost_and_interrupted_runs_are_told_apart() {
             ["failed", 137, null]
         ])
     );
+    assert_eq!(jobs[1]["last_run"]["has_reached_time_limit"], false);
+
+    let _running = start(&testbed, "", "running", 0).await;
+    let (_exporter, url) = exporter(&urls, "127.0.0.1:0").await;
+    let (_, metrics) = get(&url, "/metrics").await;
+    for (name, failed) in [
+        ("killed", 1),
+        ("lost", 1),
+        ("term", 1),
+        ("victim", 1),
+        ("running", 0),
+    ] {
+        assert_eq!(sample(&metrics, "failed", name), Some(failed), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn the_time_limit_is_told_from_a_lost_lease() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    ends(
+        &urls,
+        &daily("--max-hold 4s --kill-after 1s hung -- sleep 600"),
+        79,
+    )
+    .await;
+    assert_has(
+        &first_line(&urls, "hung").await,
+        &[": reached its time limit (--max-hold) on "],
+    );
+    assert_has(&ends(&urls, "jobs", 0).await, &["hung  time limit  79"]);
+    let job = job(&urls, "hung").await;
+    let run = &job["last_run"];
+    assert_eq!(
+        json!([
+            job["state"],
+            run["outcome"],
+            run["exit_code"],
+            run["has_reached_time_limit"]
+        ]),
+        json!(["lease_lost", "lease_lost", 79, true])
+    );
+}
+
+#[tokio::test]
+async fn the_record_keeps_only_a_name_that_was_given() {
+    let testbed = one_node().await;
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    // Each byte of the longest name takes three bytes in the record.
+    let longest = "é".repeat(100);
+    for (name, shown) in [("west 2%\u{1b}", r"west 2%\u{1b}"), (&longest, &longest)] {
+        let run = ["run", "--once-per=day", "--name", name, "job", "--", "false"];
+        assert_eq!(finish(with(&urls, &run)).await.status.code(), Some(1));
+        assert_eq!(job(&urls, "job").await["last_run"]["name"], name);
+        let place = format!("{} ({shown})", host());
+        assert_has(
+            &first_line(&urls, "job").await,
+            &[&format!("failed on {place} at ")],
+        );
+        assert_has(&ends(&urls, "jobs", 0).await, &[&place]);
+    }
+    ends(&urls, "run --once-per day job -- false", 1).await;
+    assert_eq!(job(&urls, "job").await["last_run"]["name"], Value::Null);
+    assert!(!stored(node, "job").await.contains("false"));
+}
+
+#[tokio::test]
+async fn periods_are_printed_as_people_write_them() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    for per in ["45s", "5m", "1h30m", "36h", "1000h", "45d"] {
+        ends(&urls, &format!("run --once-per {per} job -- false"), 1).await;
+        assert_has(&ends(&urls, "jobs", 0).await, &[&format!("  {per}  ")]);
+    }
 }
 
 #[tokio::test]
@@ -244,10 +320,13 @@ async fn only_runs_with_a_period_are_recorded_and_records_expire() {
     ends(&urls, "run --once-for monday keyed -- true", 0).await;
     let _holder = holder(&urls, "held").await;
     ends(&urls, &daily("--no-wait held -- true"), 75).await;
-    assert_has(&ends(&urls, "jobs", 0).await, &["no job matches '*'"]);
+    assert_has(
+        &ends(&urls, "jobs", 0).await,
+        &["no job matches '*'", "Only `run --once-per` records its runs"],
+    );
     assert_eq!(job(&urls, "plain").await, Value::Null);
 
-    for (per, hours) in [("59m", 3), ("1h", 35 * 24), ("year", 3 * 366 * 24)] {
+    for (per, hours) in [("59m", 4 * 24), ("1h", 35 * 24), ("year", 3 * 366 * 24)] {
         ends(&urls, &format!("run --once-per {per} {per} -- true s3cret"), 0).await;
         let life = tell(node, &["TTL", &key(per)]).await.as_int().unwrap();
         assert!(

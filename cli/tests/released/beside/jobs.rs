@@ -1,6 +1,9 @@
 //! The records of scheduled jobs, shared by the last release and today's tool.
 
-use super::both_ways;
+use quorlock::testbed::Testbed;
+use serde_json::{Value, json};
+
+use super::{TODAY, Tool, both_ways, released_tool};
 use crate::support::AWAIT_ALL_NODES;
 
 fn yearly(rest: &str) -> String {
@@ -22,6 +25,62 @@ async fn both_tools_take_turns_on_one_job() {
         one.ends(&yearly("-E 9 backup -- true"), 9).await;
     })
     .await;
+}
+
+/// Checks that `jobs` and `show` of both tools give this state and exit code. Returns the first tool's object.
+async fn agreed_job(tools: [&Tool; 2], state: &str, exit_code: u8) -> Value {
+    let job = tools[0].json("jobs backup").await;
+    assert_eq!(
+        json!([job["state"], job["last_run"]["exit_code"]]),
+        json!([state, exit_code])
+    );
+    for tool in tools {
+        for other in [
+            tool.json("jobs backup").await,
+            tool.json("show backup").await["job"].take(),
+        ] {
+            for field in ["state", "first_start", "last_success", "has_unreadable_record"] {
+                assert_eq!(other[field], job[field], "{field} of {}", tool.path);
+            }
+            for field in ["host", "started", "ended", "outcome", "exit_code"] {
+                assert_eq!(
+                    other["last_run"][field], job["last_run"][field],
+                    "{field} of {}",
+                    tool.path
+                );
+            }
+        }
+    }
+    job
+}
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn the_last_release_reads_and_merges_records_with_optional_fields() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let [today, released] = [TODAY, &released_tool()].map(|path| Tool::new(path, &testbed.urls()));
+    let tools = [&today, &released];
+    let optional = |job: &Value| {
+        let run = &job["last_run"];
+        let days = job["overdue_after_ms"].as_u64().unwrap() / 86_400_000;
+        json!([run["name"], days, run["has_reached_time_limit"]])
+    };
+    let options = "--name west --overdue-after 400d";
+
+    let hung = format!("{options} --max-hold 4s --kill-after 1s backup -- sleep 600");
+    today.ends(&yearly(&hung), 79).await;
+    let first = agreed_job(tools, "lease_lost", 79).await;
+    assert_eq!(optional(&first), json!(["west", 400, true]));
+
+    released.ends(&yearly("backup -- false"), 1).await;
+    let second = agreed_job(tools, "failed", 1).await;
+    assert_eq!(optional(&second), json!([null, 2 * 366, false]));
+
+    today.ends(&yearly(&format!("{options} backup -- true")), 0).await;
+    released.ends(&yearly("-E 9 backup -- true"), 9).await;
+    let third = agreed_job(tools, "done", 0).await;
+    assert_eq!(optional(&third), json!(["west", 400, false]));
+    assert_eq!(third["first_start"], first["first_start"]);
 }
 
 #[tokio::test]

@@ -30,7 +30,9 @@ impl RunRecorder {
     pub fn start(
         lease: &LeaseHandle,
         host: String,
+        name: Option<String>,
         recurrence: Recurrence,
+        overdue_after: Option<Duration>,
         period: Occurrence,
         invoked: SystemTime,
     ) -> RunRecorder {
@@ -46,6 +48,8 @@ impl RunRecorder {
                 max_attempts: period.attempts,
                 period,
                 host,
+                name,
+                overdue_after,
                 started,
                 end: None,
                 invoked,
