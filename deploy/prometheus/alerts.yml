@@ -1,5 +1,5 @@
 # Alert rules for quorlock (docs/reference/metrics.md). Route the severities in Alertmanager: `page` wakes somebody, `ticket` can wait for the
-# morning. Check the rules with `promtool check rules alerts.yml` and `promtool test rules alerts_test.yml`.
+# morning. Check the rules with `promtool check rules alerts.yml` and `promtool test rules alerts_test.yml`. They need Prometheus 2.42.
 groups:
   - name: quorlock-programs
     rules:
@@ -178,17 +178,35 @@ groups:
         annotations:
           summary: "`quorlock exporter` cannot check the nodes: the alert about unfit nodes is off"
           runbook: "The exporter's page says why, under Findings. So does `quorlock doctor` from its host."
-      # A job that has never succeeded counts from its first start. No page, because a job may pause on weekends.
-      - alert: QuorlockJobOverdue
-        expr: >-
-          time() - (quorlock_exporter_job_last_success_timestamp_seconds or quorlock_exporter_job_first_start_timestamp_seconds)
-          > 2 * quorlock_exporter_job_period_seconds
-        for: 5m
+      # Both alerts for jobs drop the exporter's address and outlast a short gap, so that a ticket stays open while the exporter moves
+      # or the nodes restart. They compare before they group, so that a healthy job of the same name hides nothing.
+      - alert: QuorlockJobFailed
+        expr: max by (job, resource) (quorlock_exporter_job_failed == 1)
+        for: 15m
+        keep_firing_for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "the job {{ $labels.resource }} has had no success in two periods"
+          summary: "the last run of the job {{ $labels.resource }} has failed"
           runbook: >-
-            `quorlock jobs` and `quorlock show NAME` say what became of its last run. If the job is retired, run
+            `quorlock show NAME` names the host, whose log has the job's output. If the work is safe to repeat, run the job's own
+            line, with its --once-per: that success ends this alert. In a later period, the rerun uses that period up, so free it
+            with `quorlock break --mark PERIOD NAME`. If the job is retired, run `quorlock jobs --forget NAME`.
+      # A job that has never succeeded counts from its first start. The exporter of 0.5.0 serves only the period.
+      - alert: QuorlockJobOverdue
+        expr: >-
+          max by (job, resource) (
+            time() - (quorlock_exporter_job_last_success_timestamp_seconds or quorlock_exporter_job_first_start_timestamp_seconds)
+            > (quorlock_exporter_job_overdue_after_seconds or 2 * quorlock_exporter_job_period_seconds)
+          )
+        for: 5m
+        keep_firing_for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the job {{ $labels.resource }} has had no success for {{ $value | humanizeDuration }}"
+          runbook: >-
+            `quorlock show NAME` says what became of its last run. If the work is safe to repeat, run the job's own line, with its
+            --once-per: that success ends this alert. If the current period's own run is still to come, free that period afterwards
+            with `quorlock break --mark PERIOD NAME`. Give a job with pauses --overdue-after. If the job is retired, run
             `quorlock jobs --forget NAME`.
       - alert: QuorlockLockNeverEnds
         expr: quorlock_exporter_leaked_locks{kind=~"no_expiry|wrong_type"} > 0

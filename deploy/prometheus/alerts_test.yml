@@ -422,26 +422,103 @@ tests:
         exp_alerts:
           - exp_labels: {resource: failing, severity: ticket}
             exp_annotations:
-              summary: "the job failing has had no success in two periods"
+              summary: "the job failing has had no success for 3h 0m 0s"
               runbook: >-
-                `quorlock jobs` and `quorlock show NAME` say what became of its last run. If the job is retired, run
+                `quorlock show NAME` says what became of its last run. If the work is safe to repeat, run the job's own line, with its
+                --once-per: that success ends this alert. If the current period's own run is still to come, free that period afterwards
+                with `quorlock break --mark PERIOD NAME`. Give a job with pauses --overdue-after. If the job is retired, run
                 `quorlock jobs --forget NAME`.
-      - eval_time: 190m
-        alertname: QuorlockJobOverdue
+      - {eval_time: 250m, alertname: QuorlockJobOverdue}
+    promql_expr_test:
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
+        eval_time: 190m
+        exp_samples:
+          - {labels: '{resource="failing"}', value: 1}
+          - {labels: '{resource="stopped"}', value: 1}
+
+  - interval: 1m
+    name: a job's own tolerance replaces the two periods, whether it is shorter or longer
+    input_series:
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="strict"}'
+        values: 0x260
+      - series: 'quorlock_exporter_job_period_seconds{resource="strict"}'
+        values: 3600x260
+      - series: 'quorlock_exporter_job_overdue_after_seconds{resource="strict"}'
+        values: 4200x260
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="pausing"}'
+        values: 0x260
+      - series: 'quorlock_exporter_job_period_seconds{resource="pausing"}'
+        values: 3600x260
+      - series: 'quorlock_exporter_job_overdue_after_seconds{resource="pausing"}'
+        values: 14400x260
+    promql_expr_test:
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
+        eval_time: 70m
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{resource="strict"}', value: 1}
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
+        eval_time: 4h
+        exp_samples:
+          - {labels: '{resource="strict"}', value: 1}
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
+        eval_time: 250m
+        exp_samples:
+          - {labels: '{resource="pausing"}', value: 1}
+          - {labels: '{resource="strict"}', value: 1}
+
+  - interval: 1m
+    name: a failed job gets a ticket until its next success, unless a quick retry succeeds
+    input_series:
+      - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-a",resource="report"}'
+        values: 0x9 1x49 0x20
+      - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-a",resource="retried"}'
+        values: 0x9 1x12 0x57
+    alert_rule_test:
+      - {eval_time: 24m, alertname: QuorlockJobFailed}
+      - eval_time: 26m
+        alertname: QuorlockJobFailed
         exp_alerts:
-          - exp_labels: {resource: failing, severity: ticket}
+          - exp_labels: {job: exporter, resource: report, severity: ticket}
             exp_annotations:
-              summary: "the job failing has had no success in two periods"
+              summary: "the last run of the job report has failed"
               runbook: >-
-                `quorlock jobs` and `quorlock show NAME` say what became of its last run. If the job is retired, run
-                `quorlock jobs --forget NAME`.
-          - exp_labels: {resource: stopped, severity: ticket}
-            exp_annotations:
-              summary: "the job stopped has had no success in two periods"
-              runbook: >-
-                `quorlock jobs` and `quorlock show NAME` say what became of its last run. If the job is retired, run
-                `quorlock jobs --forget NAME`.
-      - {eval_time: 242m, alertname: QuorlockJobOverdue}
+                `quorlock show NAME` names the host, whose log has the job's output. If the work is safe to repeat, run the job's own
+                line, with its --once-per: that success ends this alert. In a later period, the rerun uses that period up, so free it
+                with `quorlock break --mark PERIOD NAME`. If the job is retired, run `quorlock jobs --forget NAME`.
+      - {eval_time: 67m, alertname: QuorlockJobFailed}
+
+  - interval: 1m
+    name: a job keeps its two tickets while the exporter moves and the nodes restart, beside a healthy job of its name
+    input_series:
+      # The exporter moves after 30 minutes, and reads no jobs in minutes 50 to 52.
+      - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-a",resource="report"}'
+        values: 1x29 stale
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{job="exporter",instance="pod-a",resource="report"}'
+        values: 0x29 stale
+      - series: 'quorlock_exporter_job_period_seconds{job="exporter",instance="pod-a",resource="report"}'
+        values: 60x29 stale
+      - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-b",resource="report"}'
+        values: _x30 1x19 stale _x2 1x30
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{job="exporter",instance="pod-b",resource="report"}'
+        values: _x30 0x19 stale _x2 0x30
+      - series: 'quorlock_exporter_job_period_seconds{job="exporter",instance="pod-b",resource="report"}'
+        values: _x30 60x19 stale _x2 60x30
+      # Another set of nodes.
+      - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-c",resource="report"}'
+        values: 0x80
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{job="exporter",instance="pod-c",resource="report"}'
+        values: 0+60x80
+      - series: 'quorlock_exporter_job_period_seconds{job="exporter",instance="pod-c",resource="report"}'
+        values: 86400x80
+    promql_expr_test:
+      # Each alert has fired at all evaluations of the last hour.
+      - expr: count_over_time(ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"}[59m50s])
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{alertname="QuorlockJobFailed",alertstate="firing",job="exporter",resource="report",severity="ticket"}', value: 240}
+          - {labels: '{alertname="QuorlockJobOverdue",alertstate="firing",job="exporter",resource="report",severity="ticket"}', value: 240}
 
   - interval: 1m
     name: targets that are down are missed under any job's name, for as long as they are down

@@ -7,6 +7,7 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
+  # Give the exporter of each set of nodes and key prefix its own job_name, or scheduled jobs of one name share an alert.
   - job_name: quorlock-exporter
     static_configs:
       - targets: ["127.0.0.1:9654"]

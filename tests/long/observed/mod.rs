@@ -4,6 +4,7 @@
 //!
 //! Starts itself as the services. `QUORLOCK_PICTURE` names an SVG file that the run is drawn into.
 
+mod jobs;
 mod picture;
 mod prometheus;
 #[path = "../../../examples/metrics.rs"]
@@ -44,6 +45,10 @@ pub(crate) fn trials() -> Vec<Trial> {
             "observed::panels_have_data_and_alerts_fire_and_end",
             panels_have_data_and_alerts_fire_and_end,
         ),
+        crate::test(
+            "observed::a_failed_jobs_ticket_outlasts_restarts_until_a_success",
+            jobs::a_failed_jobs_ticket_outlasts_restarts_until_a_success,
+        ),
     ]
 }
 
@@ -74,10 +79,10 @@ async fn panels_have_data_and_alerts_fire_and_end() {
         .set_guard_window(SERVICE_TTL)
         .await
         .unwrap();
-    run_job(&urls).await;
+    run_job(&urls, 1).await;
     let services: Vec<(SocketAddr, Child)> = (0..3).map(|_| start_service(&urls)).collect();
     let services_at: Vec<SocketAddr> = services.iter().map(|(address, _)| *address).collect();
-    let exporter = Exporter::start(&urls).await;
+    let exporter = Exporter::start(&urls, free_address()).await;
     let prometheus = Prometheus::start(&services_at, exporter.address).await;
     eventually("all are scraped", async || {
         prometheus.value("sum(up)").await == Some(4.0)

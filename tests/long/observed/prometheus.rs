@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -20,8 +21,8 @@ const RULES: &str = include_str!("../../../deploy/prometheus/alerts.yml");
 /// Ends when it is dropped.
 pub(crate) struct Prometheus {
     address: String,
-    _process: Child,
-    _folder: TempDir,
+    process: Child,
+    folder: TempDir,
 }
 
 impl Prometheus {
@@ -67,9 +68,22 @@ impl Prometheus {
         .await;
         Prometheus {
             address,
-            _process: process,
-            _folder: folder,
+            process,
+            folder,
         }
+    }
+
+    /// Lets alerts end as soon as their cause is gone. The alerts keep their state.
+    pub(crate) fn stop_keeping_alerts(&self) {
+        let file = self.folder.path().join("alerts.yml");
+        let rules = fs::read_to_string(&file).unwrap();
+        fs::write(
+            file,
+            replaced(&rules, "keep_firing_for: 5m", "keep_firing_for: 1s"),
+        )
+        .unwrap();
+        let pid = Pid::from_raw(self.process.id().unwrap().cast_signed()).unwrap();
+        kill_process(pid, Signal::HUP).unwrap();
     }
 
     async fn ask(&self, path: &str, parameters: &[(&str, &str)]) -> Value {

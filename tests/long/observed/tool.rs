@@ -21,11 +21,12 @@ pub(crate) async fn quorlock(urls: &[String], arguments: &[&str]) -> serde_json:
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Runs a scheduled job, which leaves a record for the exporter.
-pub(crate) async fn run_job(urls: &[String]) {
-    let job = ["run", "--once-per", "day", "report", "--", "true"];
+/// Runs a scheduled job that exits with `code`, which leaves a record for the exporter.
+pub(crate) async fn run_job(urls: &[String], code: i32) {
+    let script = format!("exit {code}");
+    let job = ["run", "--once-per", "day", "report", "--", "sh", "-c", &script];
     let output = command(urls, &job).output().await.unwrap();
-    assert!(output.status.success(), "{output:?}");
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
 }
 
 pub(crate) struct Exporter {
@@ -35,8 +36,8 @@ pub(crate) struct Exporter {
 
 impl Exporter {
     /// Returns once it listens.
-    pub(crate) async fn start(urls: &[String]) -> Exporter {
-        let mut command = command(urls, &["exporter", "--listen", "127.0.0.1:0"]);
+    pub(crate) async fn start(urls: &[String], address: SocketAddr) -> Exporter {
+        let mut command = command(urls, &["exporter", "--listen", &address.to_string()]);
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let url = lines.next_line().await.unwrap().expect("the exporter has ended");

@@ -1,0 +1,57 @@
+//! The ticket for a failed job, from the failure to the next success.
+
+use common::eventually;
+use quorlock::testbed::{Data, Testbed};
+
+use super::free_address;
+use super::prometheus::Prometheus;
+use super::tool::{Exporter, run_job};
+
+const ALERT: &str = "QuorlockJobFailed";
+const GAUGE: &str = "quorlock_exporter_job_failed";
+
+pub(super) async fn a_failed_jobs_ticket_outlasts_restarts_until_a_success() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let (urls, address) = (testbed.urls(), free_address());
+    run_job(&urls, 1).await;
+    let exporter = Exporter::start(&urls, address).await;
+    let prometheus = Prometheus::start(&[], address).await;
+    prometheus.fires(ALERT).await;
+    // An alert that ends and fires again gets a new time.
+    let active_since = format!("ALERTS_FOR_STATE{{alertname=\"{ALERT}\"}}");
+    let opened = prometheus.value(&active_since).await.unwrap();
+
+    drop(exporter);
+    assert_fires_while(&prometheus, None).await;
+    let _exporter = Exporter::start(&urls, address).await;
+    assert_fires_while(&prometheus, Some(1.0)).await;
+
+    for node in testbed.nodes() {
+        node.kill().await.unwrap();
+    }
+    assert_fires_while(&prometheus, None).await;
+    for node in testbed.nodes() {
+        node.restart(Data::Keep).await.unwrap();
+    }
+    assert_fires_while(&prometheus, Some(1.0)).await;
+    assert_eq!(prometheus.value(&active_since).await, Some(opened));
+
+    run_job(&urls, 0).await;
+    prometheus.stop_keeping_alerts();
+    prometheus.ends(ALERT).await;
+    assert_eq!(prometheus.value(GAUGE).await, Some(0.0));
+}
+
+/// Waits until the gauge has this value, and then until a later evaluation of the rule has left the alert firing.
+async fn assert_fires_while(prometheus: &Prometheus, gauge: Option<f64>) {
+    eventually(&format!("the gauge is {gauge:?}"), async || {
+        prometheus.value(GAUGE).await == gauge
+    })
+    .await;
+    let now = prometheus.value("vector(time())").await.unwrap();
+    let later = format!("timestamp(ALERTS{{alertname=\"{ALERT}\",alertstate=\"firing\"}}) > {now}");
+    eventually("the alert still fires", async || {
+        prometheus.value(&later).await.is_some()
+    })
+    .await;
+}
