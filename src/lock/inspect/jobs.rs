@@ -17,7 +17,7 @@ use crate::sys::host::wall_time;
 use crate::sys::join::join_all;
 
 /// How many jobs one request reads. A server needs about a millisecond for their marks.
-const MAX_JOBS_PER_REQUEST: usize = 48;
+const MAX_JOBS_PER_REQUEST: usize = 128;
 
 /// What the nodes know of one scheduled job.
 #[derive(Clone, Debug)]

@@ -1,28 +1,27 @@
 //! Reads many locks at once, for a listing (H4).
 //!
-//! `inspect.lua` runs eight commands for each lock. Most locks have only their own key, and need only two.
+//! `inspect.lua` runs eight commands for each lock. Most locks have only their own key or a completion
+//! mark, and need only one or two.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join_all;
 
 use super::counters::cell_value;
-use super::inspection::{self, other_keys};
+use super::inspection::{self, other_keys, with_mark};
 use crate::node::{Counter, Fault, KeyState, KeyValue, OwnerToken};
+use crate::options::DONE_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
+use crate::redis::scripts::READ_PLAIN;
 use crate::redis::scripts::table::{Cell, table_key};
 use crate::redis::wire::resp::{self, Value};
+use crate::sys::host::wall_time;
 
 /// How many locks one call of a script reads in full. Their groups or queues fit into one reply.
 pub(super) const CHUNK: usize = 16;
-
-/// Returns the first 37 bytes of each key's value, and the key's remaining TTL in milliseconds. An owner token has 36 bytes, so the extra
-/// byte shows whether the value is longer than a token.
-const OWNERS: &str = "\
-    local answer = {} \
-    for i, key in ipairs(KEYS) do answer[2 * i - 1], answer[2 * i] = redis.pcall('GETRANGE', key, '0', '36'), redis.call('PTTL', key) end \
-    return answer";
+/// `read_plain.lua` returns a flat list with this many entries for each lock.
+const ENTRIES_PER_LOCK: usize = 3;
 
 /// Reads the state of each key.
 pub(crate) async fn inspect(
@@ -63,16 +62,17 @@ pub(crate) async fn count_existing(pipeline: &Pipeline, keys: &[impl AsRef<str>]
         .ok()
 }
 
-/// Returns the states of each chunk whose locks have nothing but an owner token and a cell.
+/// Returns the states of each chunk whose locks have nothing but an owner token, a cell and a completion mark.
 async fn read_plain(
     pipeline: &Pipeline,
     prefix: &str,
     keys: &[Arc<str>],
 ) -> Option<Vec<Option<Vec<KeyState>>>> {
-    let names = Vec::from_iter(keys.iter().map(ToString::to_string));
+    let marks = keys.iter().map(|key| [key, DONE_SUFFIX].concat());
+    let names = Vec::from_iter(keys.iter().map(ToString::to_string).chain(marks));
     let mut commands = vec![
         resp::command(&["GET", &table_key(prefix)]),
-        resp::eval(OWNERS, &names, &[]),
+        READ_PLAIN.by_text(&names, &[]),
     ];
     for chunk in keys.chunks(CHUNK) {
         let others = chunk.iter().flat_map(|key| other_keys(prefix, key));
@@ -81,27 +81,33 @@ async fn read_plain(
         )));
     }
     let replies = pipeline.ask(&pipeline.link()?, &commands).await.ok()?;
-    let (table, owners, counts) = match &replies[..] {
-        [Value::Text(table), Value::List(owners), counts @ ..] => (&table[..], owners, counts),
-        [Value::Nil, Value::List(owners), counts @ ..] => (&[][..], owners, counts),
+    let (table, entries, counts) = match &replies[..] {
+        [Value::Text(table), Value::List(entries), counts @ ..] => (&table[..], entries, counts),
+        [Value::Nil, Value::List(entries), counts @ ..] => (&[][..], entries, counts),
         _ => return None,
     };
-    let chunks = keys.chunks(CHUNK).zip(owners.chunks(2 * CHUNK)).zip(counts);
-    let states = chunks.map(|((keys, owners), others)| {
-        if *others != Value::Integer(0) || owners.len() != 2 * keys.len() {
+    let (locks, _) = entries.as_chunks::<ENTRIES_PER_LOCK>();
+    if locks.len() != keys.len() {
+        return None;
+    }
+    let now = wall_time();
+    let chunks = keys.chunks(CHUNK).zip(locks.chunks(CHUNK)).zip(counts);
+    let states = chunks.map(|((keys, locks), existing)| {
+        // `EXISTS` has counted the marks, too. Any further key, or a mark that the script has left out, needs
+        // `inspect.lua`.
+        let marks = locks.iter().filter(|[.., mark]| *mark != Value::Nil).count();
+        if existing.as_i64()?.try_into() != Ok(marks) {
             return None;
         }
         let cells = keys.iter().map(|key| cell_value(table, Cell::of(prefix, key)));
-        owners
-            .chunks(2)
-            .zip(cells)
-            .map(|(owner, cell)| plain_state(&owner[0], &owner[1], cell))
-            .collect()
+        let states = locks.iter().zip(cells);
+        states.map(|(lock, cell)| plain_state(lock, cell, now)).collect()
     });
     Some(states.collect())
 }
 
-fn plain_state(owner: &Value, remaining: &Value, cell: u64) -> Option<KeyState> {
+fn plain_state(lock: &[Value; ENTRIES_PER_LOCK], cell: u64, now: SystemTime) -> Option<KeyState> {
+    let [remaining, owner, mark] = lock;
     let (value, remaining) = match remaining.as_i64()? {
         -2 => (KeyValue::Free, None),
         millis => (
@@ -109,9 +115,6 @@ fn plain_state(owner: &Value, remaining: &Value, cell: u64) -> Option<KeyState> 
             Some(Duration::from_millis(millis.try_into().ok()?)),
         ),
     };
-    Some(KeyState::new(
-        value,
-        remaining,
-        Counter::larger_of(None, Some(cell)),
-    ))
+    let state = KeyState::new(value, remaining, Counter::larger_of(None, Some(cell)));
+    Some(with_mark(state, mark.as_str().unwrap_or_default(), now))
 }

@@ -148,7 +148,6 @@ fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> O
         "" => None,
         count => Some(Counter::new(count.parse().ok(), parse_pttl(counter_remaining)?)),
     };
-    let mark = parse_mark(done.as_str()?).filter(|mark| mark.is_plausible(now));
     let state = KeyState::new(
         value,
         parse_pttl(remaining)?,
@@ -156,13 +155,21 @@ fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> O
     );
     let term = term.as_str()?.parse().ok();
     Some(KeyState {
-        done_until: mark.and_then(|mark| period::moment(mark.end_ms)),
-        mark,
         term,
         notes: notes::of_holders(stored_notes.as_str().unwrap_or_default(), &state.value),
         unknown_format,
-        ..state
+        ..with_mark(state, done.as_str()?, now)
     })
+}
+
+/// Adds the completion mark in `text` to `state`, unless the mark's date is implausibly far ahead of `now`.
+pub(super) fn with_mark(state: KeyState, text: &str, now: SystemTime) -> KeyState {
+    let mark = parse_mark(text).filter(|mark| mark.is_plausible(now));
+    KeyState {
+        done_until: mark.and_then(|mark| period::moment(mark.end_ms)),
+        mark,
+        ..state
+    }
 }
 
 /// Parses a completion mark: `END:LENGTH` of its period, in milliseconds. `None` for any other text.

@@ -2,6 +2,7 @@
 
 mod exporter;
 mod faults;
+mod many;
 mod marks;
 mod overdue;
 mod states;
