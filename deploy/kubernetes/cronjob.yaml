@@ -20,7 +20,8 @@ spec:
           containers:
             - name: job
               image: quorlock
-              # Kubernetes may start two pods for one job. The job's name ends with the scheduled time.
+              # Kubernetes may start two pods for one Job. They share the Job's UID, while a later Job of the same name has another.
+              # Use `--once-per day` instead if several clusters share the job, or if `quorlock jobs` should list it.
               # A job that hangs would block all later runs. Set `--max-hold` to a few times the job's longest normal run.
               command: [quorlock, run, --once-for, $(JOB), --max-hold, 1h, --wait, forever, nightly-report, "--"]
               args: [echo, the report is written]
@@ -29,7 +30,7 @@ spec:
               env:
                 - name: JOB
                   valueFrom:
-                    fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/job-name']"}
+                    fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']"}
               # Without a CPU request, a busy pod on the same host can keep the holder from renewing its lease.
               resources:
                 requests: {cpu: 100m, memory: 64Mi}

@@ -36,7 +36,7 @@ def run_job(namespace: Namespace, name: str) -> list[str]:
 
 def cron_job(namespace: Namespace) -> None:
     runs = ["the report is written" in run_job(namespace, name) for name in ("monday", "monday", "tuesday")]
-    check(runs == [True, False, True], f"of a job, its duplicate and the next job, these ran: {runs}")
+    check(all(runs), f"of a Job, a later one of the same name and one of another name, these ran: {runs}")
     namespace.say("the CronJob runs once for each job")
 
 

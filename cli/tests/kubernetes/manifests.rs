@@ -149,7 +149,9 @@ impl Namespace {
             {
                 Some("password") => SECRET.to_owned(),
                 Some("metadata.name") => self.pod_name(pod),
-                Some("metadata.labels['batch.kubernetes.io/job-name']") => format!("job-{pod}"),
+                Some("metadata.labels['batch.kubernetes.io/controller-uid']") => format!("uid-{pod}"),
+                // An operator may give every manual Job the same name.
+                Some("metadata.labels['batch.kubernetes.io/job-name']") => "manual".to_owned(),
                 _ => expand(string(&variable["value"]), &variables),
             };
             variables.insert(string(&variable["name"]).to_owned(), value);
