@@ -15,7 +15,7 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{out, scanning};
-use crate::survey::job_text::{host_words, period_words, why_uncertain};
+use crate::survey::job_text::{self, host_words, period_words, why_uncertain};
 use crate::survey::jobs::{self, Job, JobState};
 
 const HEADINGS: [&str; 7] = ["JOB", "STATE", "EXIT", "PER", "LAST RUN", "LAST SUCCESS", "HOST"];
@@ -108,13 +108,6 @@ fn table(jobs: &[Job]) -> String {
 
 fn row(job: &Job) -> [String; HEADINGS.len()] {
     let run = job.last_run();
-    let state = match job.state() {
-        JobState::Running => "running".to_owned(),
-        _ if job.is_out_of_attempts() => "no attempt left".to_owned(),
-        JobState::NotStarted if job.is_overdue() => "overdue".to_owned(),
-        JobState::Lost if run.is_some_and(jobs::has_reached_time_limit) => "time limit".to_owned(),
-        state => state.name().replace('_', " "),
-    };
     // In these states, the code would be the 0 of an earlier period, which looks like this period's success.
     let has_exit_code = !matches!(
         job.state(),
@@ -122,7 +115,7 @@ fn row(job: &Job) -> [String; HEADINGS.len()] {
     );
     let cells = [
         Some(job.0.resource.to_string()),
-        Some(state),
+        Some(job_text::state(job)),
         job.last_exit_code()
             .filter(|_| has_exit_code)
             .map(|code| code.to_string()),

@@ -43,6 +43,17 @@ pub(crate) fn line(job: &Job) -> String {
     line
 }
 
+/// Returns the job's state in a few words, for a table.
+pub(crate) fn state(job: &Job) -> String {
+    match job.state() {
+        JobState::Running => "running".to_owned(),
+        _ if job.is_out_of_attempts() => "no attempt left".to_owned(),
+        JobState::NotStarted if job.is_overdue() => "overdue".to_owned(),
+        JobState::Lost if job.last_run().is_some_and(has_reached_time_limit) => "time limit".to_owned(),
+        state => state.name().replace('_', " "),
+    }
+}
+
 /// Says why some of the job's facts could not be read.
 pub(crate) fn why_uncertain(job: &Job) -> String {
     match &job.0.missing_permission {

@@ -55,6 +55,11 @@ impl Listing<'_> {
             jobs::read_found(&mut self.list, jobs).await;
             self.found.jobs = Some(Arc::new(Jobs {
                 count: jobs.len(),
+                failed: jobs.iter().filter(|job| job.has_failed()).count(),
+                overdue: jobs
+                    .iter()
+                    .filter(|job| job.is_overdue() && !job.has_failed())
+                    .count(),
                 is_uncertain: jobs.iter().any(|job| job.0.is_uncertain),
                 shown: jobs.iter().take(MAX_SHOWN_JOBS).cloned().collect(),
             }));
@@ -127,6 +132,9 @@ pub(crate) struct Locks {
 /// The scheduled jobs that one listing has found.
 pub(crate) struct Jobs {
     pub(crate) count: usize,
+    pub(crate) failed: usize,
+    /// How many of the jobs that have not failed are overdue.
+    pub(crate) overdue: usize,
     /// Whether too few nodes could be read for one of the jobs.
     pub(crate) is_uncertain: bool,
     /// The first [`MAX_SHOWN_JOBS`] jobs. Failed and overdue ones come first.

@@ -5,6 +5,7 @@
 //! | `surveyor.rs` | cached snapshots of nodes and locks, for `top` and `exporter` |
 //! | `listing.rs` | lists and counts all locks for a snapshot |
 //! | `node_states.rs` | each node's health, and whether a quorum is available |
+//! | `findings.rs` | groups the findings of `doctor` by their nodes |
 //! | `lock_text.rs` | an inspected lock as text |
 //! | `marks.rs` | the completion marks of a lock's scheduled jobs |
 //! | `periods.rs` | whether a lock's job is done for the current day, week, month and year |
@@ -15,6 +16,7 @@
 
 pub(crate) mod breaking;
 pub(crate) mod election;
+pub(crate) mod findings;
 pub(crate) mod job_text;
 pub(crate) mod jobs;
 pub(crate) mod listing;

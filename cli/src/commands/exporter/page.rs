@@ -1,4 +1,4 @@
-//! The exporter's HTML status page, with the nodes, the findings of `quorlock doctor`, the locks and the jobs. The page
+//! The exporter's HTML status page, with the nodes, the jobs, the findings of `quorlock doctor` and the locks. The page
 //! uses no JavaScript and no external resources, and fits on a phone.
 
 use std::fmt::Write as _;
@@ -10,11 +10,11 @@ use quorlock::cli::Finding;
 use crate::output::format::{counted, tenths, utc};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
-use crate::survey::job_text;
 use crate::survey::jobs::Job;
 use crate::survey::listing::{MAX_SHOWN_JOBS, MAX_SHOWN_LOCKS};
 use crate::survey::node_states::{Line, Verdict};
 use crate::survey::surveyor::{Findings, Survey};
+use crate::survey::{findings, job_text};
 
 const HEAD: &str = "<!doctype html>
 <html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">
@@ -26,34 +26,42 @@ h1 { font-size: 1.3rem; } h2 { font-size: 1.05rem; margin: 1.5rem 0 .4rem; }
 .good { color: var(--good); } .bad { color: var(--bad); }
 ul { list-style: none; margin: 0; padding: 0; }
 li { border-top: 1px solid var(--line); padding: .45rem 0; overflow-wrap: anywhere; }
+table { border-collapse: collapse; width: 100%; }
+th, td { padding: .45rem 1rem .45rem 0; text-align: left; vertical-align: top; overflow-wrap: anywhere; }
+tbody tr { border-top: 1px solid var(--line); }
+@media (min-width: 40rem) { td:not(:nth-child(3)) { min-width: 8rem; } }
+@media (width < 40rem) {
+  thead { display: none; } tr { display: block; padding: .45rem 0; }
+  td { display: block; padding: 0; } td:nth-child(-n+2) { display: inline-block; padding-right: .6rem; }
+}
 small { opacity: .75; }
 @media (prefers-color-scheme: dark) { :root { --good: #52d07f; --bad: #ff7b72; } }
 </style></head><body>
 ";
+
+/// A longer table of jobs hides what follows it, so it gets a link past its end.
+const JOBS_ON_ONE_SCREEN: usize = 15;
 
 pub(super) fn html(survey: &Survey) -> String {
     let verdict = Verdict::of(&survey.nodes);
     let mut page = HEAD.to_owned();
     let _ = writeln!(
         page,
-        "<h1>quorlock: <span class=\"{}\">{}</span></h1>\n<p><small>{}, {}; {}</small></p>",
-        css_class(verdict.is_quorum()),
-        escape_html(&verdict.words()),
+        "<h1>quorlock: {}</h1>\n<p><small>{}, {}; {}</small></p>",
+        headline(survey, &verdict),
         counted(survey.nodes.len(), "node"),
         verdict.needed(),
         utc(SystemTime::now()),
     );
-    write_list(&mut page, "Nodes", survey.nodes.iter().map(node_item));
-    match survey.findings.as_deref() {
-        None => write_paragraph(&mut page, "Findings", "the first check has not finished yet"),
-        Some(Findings { at, found }) => {
-            let heading = format!("Findings at {}", utc(*at));
-            match found {
-                Ok(found) => write_list(&mut page, &heading, found.findings.iter().map(finding_item)),
-                Err(error) => write_paragraph(&mut page, &heading, error),
-            }
-        }
-    }
+    let check_up = survey
+        .findings
+        .as_ref()
+        .and_then(|findings| findings.found.as_ref().ok());
+    let findings = check_up.map_or(&[][..], |check_up| &check_up.findings);
+    let nodes = survey.nodes.iter().map(|line| node_item(line, findings));
+    write_list(&mut page, "Nodes", nodes);
+    write_jobs(&mut page, survey);
+    write_findings(&mut page, survey);
     let locks = survey.locks_now();
     if survey.has_seen_all_locks() || !locks.is_empty() {
         write_list(&mut page, &survey.describe_locks(), locks.iter().map(lock_item));
@@ -70,9 +78,19 @@ pub(super) fn html(survey: &Survey) -> String {
             "<p><small>The first {MAX_SHOWN_LOCKS}: <code>quorlock locks</code> lists all.</small></p>"
         );
     }
-    write_jobs(&mut page, survey);
     page.push_str("</body></html>\n");
     page
+}
+
+/// Says whether the nodes grant locks, and how many jobs need attention.
+fn headline(survey: &Survey, verdict: &Verdict) -> String {
+    let mut parts = vec![coloured(verdict.is_quorum(), &verdict.words())];
+    if let Some(jobs) = &survey.locks.jobs {
+        let counts = [(jobs.failed, "failed job"), (jobs.overdue, "overdue job")];
+        let troubles = counts.into_iter().filter(|(count, _)| *count > 0);
+        parts.extend(troubles.map(|(count, noun)| coloured(false, &counted(count, noun))));
+    }
+    parts.join(", ")
 }
 
 /// Writes the scheduled jobs, unless there are none.
@@ -81,7 +99,13 @@ fn write_jobs(page: &mut String, survey: &Survey) {
         return;
     };
     let heading = counted(jobs.count, "scheduled job");
-    write_list(page, &heading, jobs.shown.iter().map(job_item));
+    let _ = writeln!(page, "<h2>{heading}</h2>");
+    if jobs.shown.len() > JOBS_ON_ONE_SCREEN {
+        page.push_str("<p><small><a href=\"#findings\">Skip to the findings and the locks</a></small></p>\n");
+    }
+    page.push_str("<table>\n<thead><tr><th>job</th><th>state</th><th>details</th><th>schedule</th></tr></thead>\n<tbody>\n");
+    page.extend(jobs.shown.iter().map(job_row));
+    page.push_str("</tbody></table>\n");
     if survey.are_jobs_uncertain() {
         page.push_str("<p><small>Too few nodes could be read, so jobs and their last runs may be missing.</small></p>\n");
     }
@@ -93,17 +117,39 @@ fn write_jobs(page: &mut String, survey: &Survey) {
     }
 }
 
-fn job_item(job: &Job) -> String {
-    let mut line = escape_html(&job_text::line(job));
-    if job.has_failed() || job.is_overdue() {
-        line = format!("<span class=\"{}\">{line}</span>", css_class(false));
-    }
+fn job_row(job: &Job) -> String {
+    let state = job_text::state(job);
+    let needs_attention = job.has_failed() || job.is_overdue();
     let schedule = job.0.recurrence.as_ref().map(job_text::schedule);
     format!(
-        "<b>{}</b>: {line} <small>{}</small>",
+        "<tr><td><b>{}</b></td><td>{}</td><td>{}</td><td><small>{}</small></td></tr>\n",
         escape_html(&job.0.resource),
+        if needs_attention {
+            coloured(false, &state)
+        } else {
+            escape_html(&state)
+        },
+        escape_html(&job_text::line(job)),
         escape_html(&schedule.unwrap_or_default())
     )
+}
+
+fn write_findings(page: &mut String, survey: &Survey) {
+    page.push_str("<div id=\"findings\"></div>\n");
+    let Some(Findings { at, found }) = survey.findings.as_deref() else {
+        return write_paragraph(page, "Findings", "the first check has not finished yet");
+    };
+    let heading = format!("Findings at {}", utc(*at));
+    match found {
+        Ok(check_up) => {
+            let sections = findings::sections(check_up);
+            let items = sections
+                .iter()
+                .flat_map(|(nodes, findings)| findings.iter().map(|finding| finding_item(nodes, finding)));
+            write_list(page, &heading, items);
+        }
+        Err(error) => write_paragraph(page, &heading, error),
+    }
 }
 
 /// Writes a heading and a list, or "none" if there are no items. `heading` and `items` must already be valid HTML.
@@ -127,31 +173,31 @@ fn write_paragraph(page: &mut String, heading: &str, text: &str) {
     );
 }
 
-fn finding_item(finding: &Finding) -> String {
-    let node = finding.node.as_deref().unwrap_or("the set of nodes");
+fn finding_item(nodes: &str, finding: &Finding) -> String {
     format!(
         "<b>{}</b>: {}: {}<br><small>{}</small>",
         finding.severity.name(),
-        escape_html(node),
+        escape_html(nodes),
         escape_html(&finding.seen),
         escape_html(&finding.advice)
     )
 }
 
-fn node_item(line: &Line) -> String {
+/// Leaves out the node's warnings that `findings` state, too.
+fn node_item(line: &Line, findings: &[Finding]) -> String {
     let write = line
         .write
         .map(|time| format!(" <small>a write takes {}</small>", tenths(time)));
     let warnings: String = line
         .warnings
         .iter()
+        .filter(|warning| findings.iter().all(|finding| finding.to_string() != warning.text))
         .map(|warning| format!("<br><small>{}</small>", escape_html(&warning.text)))
         .collect();
     format!(
-        "<b>{}</b>: <span class=\"{}\">{}</span>{}{warnings}",
+        "<b>{}</b>: {}{}{warnings}",
         escape_html(&line.node),
-        css_class(line.is_good()),
-        escape_html(&line.words()),
+        coloured(line.is_good(), &line.words()),
         write.unwrap_or_default(),
     )
 }
@@ -164,8 +210,9 @@ fn lock_item(lock: &Inspection) -> String {
     )
 }
 
-fn css_class(is_good: bool) -> &'static str {
-    if is_good { "good" } else { "bad" }
+fn coloured(is_good: bool, text: &str) -> String {
+    let class = if is_good { "good" } else { "bad" };
+    format!("<span class=\"{class}\">{}</span>", escape_html(text))
 }
 
 fn escape_html(text: &str) -> String {

@@ -5,6 +5,7 @@ mod faults;
 mod many;
 mod marks;
 mod overdue;
+mod page;
 mod states;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
