@@ -59,7 +59,7 @@ impl Stop {
                 is_in_other_cgroup: procfs::cgroups(process.pid) != own_cgroups,
                 is_shell: procfs::is_shell(process.pid),
                 catches_term: signals.is_caught(Signal::TERM),
-                ignores_stop: signals.is_ignored(self.signal),
+                ignores_stop: signals.is_known().then(|| signals.is_ignored(self.signal)),
                 is_new: process.started_at() >= self.listed_at,
             }
         });

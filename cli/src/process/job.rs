@@ -513,10 +513,12 @@ impl Job {
         }
         self.last_stop_at = Some(pressed_at);
         for process in self.processes.list() {
+            let signals = SignalSets::of(process.pid);
             // The detector wakes up a little late, so a young process may have started after the signal.
             if process.started_at() + SENDING_TIME < pressed_at
                 && process.group == self.group.as_raw_pid()
-                && !SignalSets::of(process.pid).is_ignored(Signal::INT)
+                && signals.is_known()
+                && !signals.is_ignored(Signal::INT)
             {
                 self.informed.insert(process.id());
             }

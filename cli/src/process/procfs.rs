@@ -135,6 +135,11 @@ impl SignalSets {
         self.contains("SigIgn:", signal)
     }
 
+    /// Returns whether the file has the sets. Under gVisor, it has none.
+    pub(super) fn is_known(&self) -> bool {
+        self.0.contains("\nSigIgn:")
+    }
+
     pub(super) fn is_caught(&self, signal: Signal) -> bool {
         self.contains("SigCgt:", signal)
     }

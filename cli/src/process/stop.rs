@@ -48,10 +48,18 @@ pub(super) struct Member {
     pub(super) is_in_other_cgroup: bool,
     pub(super) is_shell: bool,
     pub(super) catches_term: bool,
-    /// A shell starts its background processes with SIGINT and SIGQUIT ignored.
-    pub(super) ignores_stop: bool,
+    /// `None` if `/proc` does not say, as under gVisor.
+    pub(super) ignores_stop: Option<bool>,
     /// Whether it may have started after the sender had listed the processes.
     pub(super) is_new: bool,
+}
+
+impl Member {
+    /// A shell starts its background processes with SIGINT and SIGQUIT ignored, so those count as ignored in
+    /// any doubt. The same doubt about SIGTERM would give most services a second SIGTERM.
+    fn may_ignore(&self, stop: Signal) -> bool {
+        self.ignores_stop.unwrap_or(stop != Signal::TERM)
+    }
 }
 
 /// All that the decision depends on.
@@ -122,7 +130,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Delivery {
     let informed = pids(facts.members, |member| {
         let may_be_missed = facts.audience == Audience::Everyone && member.is_new;
         let has_stop = (is_covered(member) && !may_be_missed) || recipients.contains(&member.pid);
-        has_stop && !member.ignores_stop
+        has_stop && !member.may_ignore(facts.stop)
     });
     Delivery {
         is_for_group,
@@ -155,7 +163,7 @@ mod tests {
             is_in_other_cgroup: words.contains("moved"),
             is_shell: words.contains("shell"),
             catches_term: words.contains("trapping"),
-            ignores_stop: words.contains("ignoring"),
+            ignores_stop: (!words.contains("gvisor")).then(|| words.contains("ignoring")),
             is_new: words.contains("new"),
         });
         members
@@ -205,6 +213,9 @@ mod tests {
             (TERM, Everyone, "ended > moved server > moved worker",     "2 / 2"),
             (INT,  Everyone, "shell > moved server > moved worker",     "2 / 1 2"),
             (TERM, Everyone, "server > moved worker",                   "/ 1"),
+            (INT,  Tool,     "gvisor shell > gvisor server",            "1 2 /"),
+            (QUIT, Tool,     "gvisor shell > gvisor server",            "1 2 /"),
+            (TERM, Tool,     "ended > gvisor server",                   "2 / 2"),
             // `/proc` is missing, or hides the processes.
             (TERM, Tool,     "",                                        "1 /"),
             (INT,  Group,    "",                                        "group /"),

@@ -15,14 +15,18 @@ fn start_as_pid_1(urls: &[String], line: &str) -> Running {
     Running::start(command)
 }
 
-/// Sends TERM to the child of `unshare`, and checks its exit code. Returns its standard error.
 async fn ends_on_term(container: Running, line: &str, expected: i32) -> String {
+    ends_on(Signal::TERM, container, line, expected).await
+}
+
+/// Sends `signal` to the child of `unshare`, and checks its exit code. Returns its standard error.
+async fn ends_on(signal: Signal, container: Running, line: &str, expected: i32) -> String {
     let parent = format!("PPid:\t{}\n", container.child.id().unwrap());
     let child = std::fs::read_dir("/proc").unwrap().flatten().find(|process| {
         std::fs::read_to_string(process.path().join("status")).is_ok_and(|status| status.contains(&parent))
     });
     let pid = child.unwrap().file_name().to_str().unwrap().parse().unwrap();
-    kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
+    kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
     let (code, said) = container.end().await;
     assert_eq!(code, Some(expected), "{line}: {said}");
     said
@@ -75,6 +79,21 @@ async fn term_stops_a_leaders_service_behind_its_script_needs_namespaces() {
     container.send_line(&format!("sh -c '{service}'; exit")).await;
     container.line().await;
     let stderr = ends_on_term(container, "lead", 143).await;
+    assert!(stderr.lines().any(|line| line == "stopped"), "{stderr}");
+}
+
+/// gVisor's `/proc/PID/status` has no signal masks. A shell starts a background process with INT ignored.
+#[tokio::test]
+async fn int_stops_a_background_service_whose_signal_masks_are_hidden_needs_namespaces() {
+    let (testbed, status) = (one_node().await, tempfile::NamedTempFile::new().unwrap());
+    let mut container = start_as_pid_1(&testbed.urls(), "lead job -- sh");
+    let service = r#"trap "echo stopped >&2; exit" TERM
+        grep -v -e ^Sig -e ^Shd /proc/$$/status >"$0"; mount --bind "$0" /proc/$$/status; echo "mount: $?"
+        while :; do sleep 0.02; done"#;
+    let script = format!("sh -c '{service}' '{}' & wait", status.path().display());
+    container.send_line(&script).await;
+    assert_eq!(container.line().await, "mount: 0");
+    let stderr = ends_on(Signal::INT, container, "lead", 130).await;
     assert!(stderr.lines().any(|line| line == "stopped"), "{stderr}");
 }
 
