@@ -94,11 +94,7 @@ impl ProcessTree {
 
     /// Returns the pids of the command's running processes.
     pub(crate) fn running(&mut self) -> Vec<i32> {
-        if !self.is_running(&|| true) {
-            return Vec::new();
-        }
-        let running = self.members().filter(|member| !member.is_zombie);
-        running.map(|member| member.pid).collect()
+        self.list().iter().map(|member| member.pid).collect()
     }
 
     /// Sends `signal` to all of the command's processes. Returns `false` if permission was denied for all of
@@ -219,38 +215,11 @@ impl ProcessTree {
         members
     }
 
-    /// Returns the processes that take the place of the reaped command: those whose parent has ended. Empty
-    /// if `/proc` shows no running process.
-    pub(super) fn successors(&mut self) -> Vec<Process> {
-        let running = BTreeSet::from_iter(self.running());
-        let is_successor =
-            |member: &Process| running.contains(&member.pid) && !running.contains(&member.parent);
-        self.members().filter(is_successor).collect()
-    }
-
-    /// If `pid` is a shell, returns its children, and so on for each child that is a shell. Parents come
-    /// before their children.
-    pub(super) fn behind_shells(&self, pid: i32) -> Vec<Process> {
-        let mut found = Vec::new();
-        if self.procfs == Procfs::Unusable || !procfs::is_shell(pid) {
-            return found;
-        }
-        let children = self.procfs.children(&|| true);
-        let mut shells = vec![pid];
-        while let Some(shell) = shells.pop() {
-            for child in children.of(shell, &|| true).into_iter().filter_map(Process::read) {
-                if procfs::is_shell(child.pid) {
-                    shells.push(child.pid);
-                }
-                found.push(child);
-            }
-        }
-        found
-    }
-
     /// Returns the command's running processes that `/proc` shows.
     pub(super) fn list(&mut self) -> Vec<Process> {
-        self.scan(&|| true, &|_| {});
+        if !self.is_running(&|| true) {
+            return Vec::new();
+        }
         self.members().filter(|member| !member.is_zombie).collect()
     }
 

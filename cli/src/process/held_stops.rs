@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use tokio::time::Instant;
 
 use super::idle::IdleProcess;
-use super::procfs::{self, Process, Procfs, SignalSets};
+use super::procfs::{Procfs, SignalSets};
 use super::reaper::{self, Reaper};
 use super::signals::ORDERLY_STOP;
-use super::stop::{self, Audience, Delivery, Facts, Member, Witnesses};
+use super::stop::{Audience, Witnesses};
 
 /// How long a sender may take to list the processes of a service, and to signal them all.
 pub(super) const SENDING_TIME: Duration = Duration::from_millis(100);
@@ -24,9 +24,9 @@ pub(super) const SENDING_TIME: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stop {
     pub(super) signal: Signal,
-    audience: Audience,
+    pub(super) audience: Audience,
     /// The earliest time at which the sender may have listed the processes, counted from the boot.
-    listed_at: Duration,
+    pub(super) listed_at: Duration,
 }
 
 impl Stop {
@@ -37,39 +37,6 @@ impl Stop {
             audience: Audience::Tool,
             listed_at: reaper::clock().saturating_sub(SENDING_TIME),
         }
-    }
-
-    /// Reads what [`stop::decide`] must know of the service's `processes`, and returns its decision. The pid
-    /// `command` also names the command's process group.
-    pub(super) fn delivery(
-        self,
-        processes: &[Process],
-        command: Pid,
-        has_command_ended: bool,
-        has_foreground: bool,
-    ) -> Delivery {
-        let command = command.as_raw_pid();
-        let own_cgroups = procfs::cgroups("self");
-        let members = processes.iter().map(|process| {
-            let signals = SignalSets::of(process.pid);
-            Member {
-                pid: process.pid,
-                parent: process.parent,
-                is_in_other_group: process.group != command,
-                is_in_other_cgroup: procfs::cgroups(process.pid) != own_cgroups,
-                is_shell: procfs::is_shell(process.pid),
-                catches_term: signals.is_caught(Signal::TERM),
-                ignores_stop: signals.is_known().then(|| signals.is_ignored(self.signal)),
-                is_new: process.started_at() >= self.listed_at,
-            }
-        });
-        stop::decide(Facts {
-            stop: self.signal,
-            audience: self.audience,
-            has_foreground,
-            command: (!has_command_ended).then_some(command),
-            members: &Vec::from_iter(members),
-        })
     }
 }
 

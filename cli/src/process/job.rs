@@ -16,9 +16,10 @@ use super::ctrl_c::CtrlCDetector;
 use super::group::ProcessTree;
 use super::held_stops::{HeldStops, SENDING_TIME, Stop};
 use super::orphans::{self, Awaited};
-use super::procfs::{Process, ProcessId, SignalSets};
+use super::procfs::{self, Process, ProcessId, SignalSets};
 use super::reaper::{Reaper, clock};
 use super::signals::{ORDERLY_STOP, Signals};
+use super::stop::{self, Event, Facts, Member};
 use super::terminal::Terminal;
 use super::{command, suspension};
 use crate::args::Recipient;
@@ -52,8 +53,7 @@ pub(crate) struct Job {
     /// See [`Job::spare_workers`].
     spares_workers: bool,
     held_stops: HeldStops,
-    /// The processes that have had a stop signal. They get no SIGTERM as [successors](ProcessTree::successors),
-    /// because many services drop their work at a second signal.
+    /// The processes that have [had a stop signal](stop::Delivery::informed).
     informed: BTreeSet<ProcessId>,
     /// When this process last got a service's stop, or the service got Ctrl-C, as a reading of [`clock`].
     last_stop_at: Option<Duration>,
@@ -209,7 +209,7 @@ impl Job {
                 self.signal(signal)
             }
             (_, Some(stop)) => self.forward_stop(stop),
-            _ if self.is_reaped() => self.forward_to_successors(signal),
+            _ if self.is_reaped() => self.deliver(Event::Forward(signal), None),
             // SIGTSTP (Ctrl-Z) goes to the whole group in any case.
             (Recipient::Command | Recipient::Service, _) if signal != Signal::TSTP => {
                 kill_process(self.group, signal) != Err(Errno::PERM)
@@ -221,39 +221,63 @@ impl Job {
         }
     }
 
-    /// Passes `stop` on as `stop.rs` decides. Returns `false` if a recipient belongs to another user.
     fn forward_stop(&mut self, stop: Stop) -> bool {
-        let processes = self.processes.list();
-        let has_foreground = self.terminal.as_ref().is_some_and(Terminal::has_foreground);
-        let delivery = stop.delivery(&processes, self.group, self.is_reaped(), has_foreground);
         // A process may have outlived an earlier stop, and must then learn of this one when the command ends.
         if !self.is_reaped() {
             self.informed.clear();
         }
+        self.deliver(Event::Stop(stop.signal, stop.audience), Some(stop.listed_at))
+    }
+
+    /// Signals the processes that `stop.rs` chooses for `event`. Another sender may have missed the processes
+    /// that have started since `listed_at`. Returns `false` if a recipient belongs to another user.
+    fn deliver(&mut self, event: Event, listed_at: Option<Duration>) -> bool {
+        let processes = self.processes.list();
+        let delivery = stop::decide(Facts {
+            event,
+            has_foreground: self.terminal.as_ref().is_some_and(Terminal::has_foreground),
+            has_group_had_term: self.has_group_had_term,
+            command: (!self.is_reaped()).then_some(self.group.as_raw_pid()),
+            members: &self.describe(&processes, event, listed_at),
+        });
         let informed = processes
             .iter()
             .filter(|process| delivery.informed.contains(&process.pid));
         self.informed.extend(informed.map(Process::id));
-        let mut is_permitted = !delivery.is_for_group || self.signal(stop.signal);
+        let mut is_permitted = !delivery.is_for_group || self.signal(event.signal());
         for pid in delivery.recipients.into_iter().filter_map(Pid::from_raw) {
-            is_permitted &= kill_process(pid, stop.signal) != Err(Errno::PERM);
+            is_permitted &= kill_process(pid, event.signal()) != Err(Errno::PERM);
+            // A suspended process cannot handle SIGTERM.
+            if event == Event::ParentEnded && !self.reaper.is_killing() {
+                let _ = kill_process(pid, Signal::CONT);
+            }
         }
         is_permitted
     }
 
-    fn forward_to_successors(&mut self, signal: Signal) -> bool {
-        let successors = self.processes.successors();
-        if successors.is_empty() {
-            return self.signal(signal);
+    /// Reads what [`stop::decide`] must know of `processes`.
+    fn describe(&self, processes: &[Process], event: Event, listed_at: Option<Duration>) -> Vec<Member> {
+        let mut members = Vec::from_iter(processes.iter().map(|process| Member {
+            pid: process.pid,
+            parent: process.parent,
+            is_in_other_group: process.group != self.group.as_raw_pid(),
+            is_new: listed_at.is_some_and(|time| process.started_at() >= time),
+            is_informed: self.informed.contains(&process.id()),
+            ..Member::default()
+        }));
+        // The other facts cost three files for each process. These events can be frequent, and need none.
+        if matches!(event, Event::Forward(_) | Event::ParentEnded) {
+            return members;
         }
-        let mut is_permitted = true;
-        for successor in successors {
-            if signal == Signal::TERM {
-                self.informed.insert(successor.id());
-            }
-            is_permitted &= successor.signal(signal) != Some(Err(Errno::PERM));
+        let own_cgroups = procfs::cgroups("self");
+        for member in &mut members {
+            let signals = SignalSets::of(member.pid);
+            member.is_in_other_cgroup = procfs::cgroups(member.pid) != own_cgroups;
+            member.is_shell = procfs::is_shell(member.pid);
+            member.catches_term = signals.is_caught(Signal::TERM);
+            member.ignores_stop = signals.is_known().then(|| signals.is_ignored(event.signal()));
         }
-        is_permitted
+        members
     }
 
     /// Sends `signal` to the whole group. Returns `false` if all its processes belong to another user.
@@ -307,50 +331,23 @@ impl Job {
 
     fn terminate_new_orphans(&mut self) {
         if self.spares_workers {
-            return self.terminate_new_successors();
+            // A stop that is held back may turn out to have reached them.
+            if self.next_stop_due().is_none() {
+                self.deliver(Event::ParentEnded, None);
+            }
+            return;
         }
-        self.terminate_group();
+        if !self.has_group_had_term {
+            self.signal(Signal::TERM);
+        }
         self.processes
             .terminate_new_orphans(&|| !self.reaper.is_killing());
     }
 
-    fn terminate_new_successors(&mut self) {
-        // A stop that is held back may turn out to have reached them.
-        if self.next_stop_due().is_some() {
-            return;
-        }
-        let successors = self.processes.successors();
-        // Without `/proc`, a service cannot be told from its workers.
-        if successors.is_empty() {
-            self.terminate_group();
-        }
-        for successor in successors {
-            if self.informed.insert(successor.id()) {
-                successor.signal(Signal::TERM);
-                if !self.reaper.is_killing() {
-                    successor.signal(Signal::CONT);
-                }
-            }
-        }
-    }
-
     /// Sends SIGTERM to the children of each shell that has taken the command's place, and on through further shells.
     pub(crate) fn terminate_behind_shells(&mut self) {
-        if !self.spares_workers {
-            return;
-        }
-        for successor in self.processes.successors() {
-            for child in self.processes.behind_shells(successor.pid) {
-                if self.informed.insert(child.id()) {
-                    child.signal(Signal::TERM);
-                }
-            }
-        }
-    }
-
-    fn terminate_group(&mut self) {
-        if !self.has_group_had_term {
-            self.signal(Signal::TERM);
+        if self.spares_workers {
+            self.deliver(Event::ShellsOverdue, None);
         }
     }
 
@@ -493,7 +490,12 @@ impl Job {
     pub(crate) fn reap(&mut self) {
         if let Some(pressed_at) = self.ctrl_c_detector.take().and_then(CtrlCDetector::end) {
             self.has_seen_ctrl_c = !self.has_forwarded_interrupt;
-            self.note_ctrl_c(pressed_at);
+            // Only the last stop counts.
+            if self.recipient == Recipient::Service && self.last_stop_at <= Some(pressed_at) {
+                self.last_stop_at = Some(pressed_at);
+                // The detector wakes up a little late, so a young process may have started after the signal.
+                self.deliver(Event::CtrlC, Some(pressed_at.saturating_sub(SENDING_TIME)));
+            }
         }
         self.reaped_status = self.reaped_status.or(self.ended());
         // Reap only once, because another child may reuse the pid afterwards.
@@ -503,25 +505,6 @@ impl Job {
                 WaitId::Pid(self.group),
                 WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
             );
-        }
-    }
-
-    /// Notes which processes of a service have got SIGINT from the terminal, unless a later stop has come.
-    fn note_ctrl_c(&mut self, pressed_at: Duration) {
-        if self.recipient != Recipient::Service || self.last_stop_at > Some(pressed_at) {
-            return;
-        }
-        self.last_stop_at = Some(pressed_at);
-        for process in self.processes.list() {
-            let signals = SignalSets::of(process.pid);
-            // The detector wakes up a little late, so a young process may have started after the signal.
-            if process.started_at() + SENDING_TIME < pressed_at
-                && process.group == self.group.as_raw_pid()
-                && signals.is_known()
-                && !signals.is_ignored(Signal::INT)
-            {
-                self.informed.insert(process.id());
-            }
         }
     }
 
