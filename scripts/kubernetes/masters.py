@@ -5,7 +5,7 @@ import time
 
 from load import under_load
 from namespace import APPLICATION_IMAGE, Namespace, check, wait_until
-from pages import KUBERNETES, RECIPES, block, fill, inline
+from pages import KUBERNETES, ROOT, block, fill, inline
 
 CLIENT = "quorlock-client"
 PODS = [f"quorlock-{number}" for number in range(5)]
@@ -65,7 +65,7 @@ def leader(namespace: Namespace, after_term: int = 0, seconds: int = 60) -> tupl
 
 
 def apply_lead_recipe(namespace: Namespace) -> None:
-    recipe = block(RECIPES, "yaml", "kind: Deployment")
+    recipe = (ROOT / "deploy/kubernetes/leader.yaml").read_text()
     namespace.apply(fill(recipe, {"example/scheduler": APPLICATION_IMAGE, "/opt/scheduler": "scheduler.sh"}))
     namespace.sh("kubectl rollout status deployment/scheduler --timeout 2m")
 

@@ -5,7 +5,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 KUBERNETES = ROOT / "docs/reference/kubernetes.md"
-RECIPES = ROOT / "docs/reference/tool/recipes.md"
 
 
 def only(found: list[str], what: str) -> str:

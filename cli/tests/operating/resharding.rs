@@ -8,7 +8,7 @@ use quorlock::testbed::TestNode;
 use tokio::process::Command;
 
 use super::exporter::{exporter, get};
-use crate::recipes::{block, sh};
+use crate::recipes::sh;
 use crate::support::{Running, eventually, holder, json, text, with};
 
 /// Returns the advice of each finding with this code.
@@ -88,7 +88,8 @@ async fn growing_to_four_shards_keeps_slots_apart_needs_redis_cli() {
     let folder = tempfile::tempdir().unwrap();
     let servers = Vec::from_iter(cluster.0.nodes().iter().chain([new]));
     let shortcut = if common::is_thorough() { "" } else { SHORTCUT };
-    let script = format!("{shortcut}\n{}echo; echo grown", block("sh", "# grow-cluster"));
+    let grow = include_str!("../../../deploy/grow-cluster.sh");
+    let script = format!("{shortcut}\n{grow}echo; echo grown");
     let mut recipe = sh(&urls, &folder, &script);
     recipe.env("QUORLOCK_CONNECT_TIMEOUT", "1m");
     // Otherwise, the colour codes of redis-cli would run into the lines that the test reads.

@@ -4,16 +4,28 @@ use std::fs;
 
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 
 use super::{block, break_lock, end_work, executable, exits, fail_minority, on_every_node, sh, working};
 use crate::one_node;
 use crate::support::{Group, Running, finish, free, holder, json, on_all, text};
 
+/// Writes a service's file, and beside it the modules that the recipes import.
+fn install(directory: &TempDir, file: &str, source: &str) {
+    for (name, text) in [
+        ("hold.py", include_str!("../../../examples/hold/hold.py")),
+        ("hold.mjs", include_str!("../../../examples/hold/hold.mjs")),
+        (file, source),
+    ] {
+        fs::write(directory.path().join(name), text).unwrap();
+    }
+}
+
 /// Runs a recipe whose work prints its token, and lasts until the input ends.
 async fn a_service_holds_a_lock(interpreter: &str, file: &str, source: &str) {
     let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     let urls = testbed.urls();
-    fs::write(folder.path().join(file), source).unwrap();
+    install(&folder, file, source);
     let service = || sh(&urls, &folder, &format!("exec {interpreter} {file}"));
     for end in ["done", "killed", "broken"] {
         let mut running = Running::start(service());
@@ -57,7 +69,7 @@ def send_invoices(token, lost):
         if lost.is_set():
             return print('lost', flush=True)
 ";
-    let source = format!("{work}{}", block("python", "quorlock"));
+    let source = format!("{work}{}", block("python", "from hold"));
     a_service_holds_a_lock("python3", "service.py", &source).await;
 }
 
@@ -71,14 +83,14 @@ async fn a_node_service_holds_a_lock_needs_node() {
   }).finally(() => { lost.onabort = null; });
 }
 ";
-    let source = format!("{}{work}", block("js", "quorlock"));
+    let source = format!("{}{work}", block("js", "hold.mjs"));
     a_service_holds_a_lock("node", "service.mjs", &source).await;
 }
 
 /// Runs a recipe whose work starts a worker process, prints "working", and lasts until it gets a line. The worker outlives the work.
 async fn workers_do_not_keep_the_lock(interpreter: &str, file: &str, source: &str) {
     let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
-    fs::write(folder.path().join(file), source).unwrap();
+    install(&folder, file, source);
     for is_killed in [true, false] {
         let mut service = sh(&testbed.urls(), &folder, &format!("exec {interpreter} {file}"));
         service.process_group(0);
@@ -105,20 +117,21 @@ def send_invoices(token, lost):
     input()
 ";
     let after = "print('released', flush=True)\ninput()\n";
-    let source = format!("{work}{}{after}", block("python", "quorlock"));
+    let source = format!("{work}{}{after}", block("python", "from hold"));
     workers_do_not_keep_the_lock("python3", "service.py", &source).await;
 }
 
 #[tokio::test]
 async fn a_node_worker_does_not_keep_the_lock_needs_node() {
-    let after = "function sendInvoices() {
+    let after = "import { spawn } from 'node:child_process';
+function sendInvoices() {
   spawn('sleep', ['1000'], { stdio: 'inherit' });
   console.log('working');
   return new Promise((done) => process.stdin.once('data', done));
 }
 console.log('released');
 ";
-    let source = format!("{}{after}", block("js", "quorlock"));
+    let source = format!("{}{after}", block("js", "hold.mjs"));
     workers_do_not_keep_the_lock("node", "service.mjs", &source).await;
 }
 
@@ -128,7 +141,7 @@ async fn mishaps_reach_the_caller(interpreter: &str, file: &str, source: &str) {
     const OWN_ERROR: &str = "out of paper";
 
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join(file), source).unwrap();
+    install(&folder, file, source);
     let wrapper = format!(
         "echo $$ > hold.pid; exec '{}' \"$@\"",
         env!("CARGO_BIN_EXE_quorlock")
@@ -185,7 +198,7 @@ async fn mishaps_reach_a_python_caller_needs_python() {
     if line != '0':
         raise ValueError(line)
 ";
-    let source = format!("{work}{}", block("python", "quorlock"));
+    let source = format!("{work}{}", block("python", "from hold"));
     mishaps_reach_the_caller("python3", "service.py", &source).await;
 }
 
@@ -198,6 +211,6 @@ async fn mishaps_reach_a_node_caller_needs_node() {
   if (line !== '0') throw new Error(line);
 }
 ";
-    let source = format!("{}{work}", block("js", "quorlock"));
+    let source = format!("{}{work}", block("js", "hold.mjs"));
     mishaps_reach_the_caller("node", "service.mjs", &source).await;
 }

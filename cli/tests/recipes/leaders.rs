@@ -56,7 +56,7 @@ async fn service_releases_lock_on_sigterm() {
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart="))
         .unwrap();
-    let in_pod = block("yaml", "command");
+    let in_pod = include_str!("../../../deploy/kubernetes/leader.yaml");
     let in_pod = in_pod
         .lines()
         .find_map(|line| line.trim().strip_prefix("command: ["))
