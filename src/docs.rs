@@ -31,6 +31,7 @@ page!(troubleshooting, "../docs/troubleshooting.md");
 
 /// Pages to look things up in.
 pub mod reference {
+    page!(benchmarks, "../docs/reference/benchmarks/README.md");
     page!(changing, "../docs/reference/changing.md");
     page!(cooperating, "../docs/reference/cooperating.md");
     page!(deployments, "../docs/reference/deployments.md");
@@ -47,14 +48,6 @@ pub mod reference {
     page!(restarts, "../docs/reference/restarts.md");
     page!(stores, "../docs/reference/stores.md");
     page!(upgrading, "../docs/reference/upgrading.md");
-
-    #[doc = text!("../docs/reference/benchmarks/README.md")]
-    pub mod benchmarks {
-        page!(build, "../docs/reference/benchmarks/build.md");
-        page!(fleet, "../docs/reference/benchmarks/fleet.md");
-        page!(overload, "../docs/reference/benchmarks/overload.md");
-        page!(uncontended, "../docs/reference/benchmarks/uncontended.md");
-    }
 
     /// The tool's commands, options and output.
     pub mod tool {

@@ -1,7 +1,6 @@
 //! Common parts of the benchmarks.
 #![allow(dead_code)] // Each uses only a part.
 
-pub(crate) mod charts;
 pub(crate) mod info;
 pub(crate) mod memory;
 pub(crate) mod network;

@@ -1,7 +1,7 @@
 //! The report of a benchmark: everything as JSON, and small tables in Markdown.
 //!
 //! A ratio of medians (p50) varies by 0.1 to 0.2 between runs, and a ratio of p99s by more. `scripts/bench` chooses the tables
-//! for the pages by their titles.
+//! for the page by their titles, and their columns by their heads.
 
 use std::fs;
 
@@ -124,25 +124,13 @@ impl Row {
 
     /// Adds a figure to the JSON, and prints it with so many decimals.
     pub(crate) fn show(&mut self, head: &str, key: impl Into<String>, value: f64, decimals: usize) {
-        self.show_if(true, head, key.into(), value, decimals);
-    }
-
-    /// As [`Row::show`], but prints only on a condition.
-    pub(crate) fn show_if(&mut self, shown: bool, head: &str, key: String, value: f64, decimals: usize) {
-        if shown {
-            self.cell(head, number(value, decimals));
-        }
+        self.cell(head, number(value, decimals));
         self.keep(key, value);
     }
 
     /// Adds a cell that is only printed.
     pub(crate) fn cell(&mut self, head: impl Into<String>, text: String) {
         self.cells.push((head.into(), text));
-    }
-
-    /// Keeps the row from being printed.
-    pub(crate) fn hide(&mut self) {
-        self.cells.clear();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Builds rslock for all benchmarks. `docs/reference/benchmarks/README.md` lists the peers' settings.
+//! Builds rslock for all benchmarks. `benches/README.md` lists the peers' settings.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

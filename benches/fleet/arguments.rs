@@ -6,12 +6,15 @@ use std::time::Duration;
 use crate::common::Outcome;
 use crate::common::network::Network;
 use crate::contender::ContenderKind;
-use crate::load::{CONTENDED, DURABLE, FEW_WAITERS, Load, MANY_WAITERS, ONE_SERVER, ONE_THREAD, UNCONTENDED};
+use crate::load::{
+    CONTENDED, DURABLE, FEW_WAITERS, Load, MANY_WAITERS, ONE_SERVER, ONE_THREAD, PUBLISHED, UNCONTENDED,
+};
 use crate::plan::{HOLD, Plan};
 
 const KNOWN: &str = "known: --quick --rows ROWS --only NAME --seconds N --warm-up SECONDS --rounds N --hold MS \
-                     --retry-delay MS --json FILE --charts FOLDER";
-const ALL_ROWS: [&str; 6] = [
+                     --retry-delay MS --json FILE";
+const ALL_ROWS: [&str; 7] = [
+    "published",
     "contended",
     "one-thread",
     "one-server",
@@ -24,7 +27,6 @@ const QUICK_ROWS: [&str; 3] = ["regions:3,2,2", "loopback:4,2,4", "durable"];
 pub(crate) struct Arguments {
     pub(crate) plan: Plan,
     pub(crate) json: Option<PathBuf>,
-    pub(crate) charts: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -33,7 +35,7 @@ impl Arguments {
             hold: HOLD,
             ..Plan::default()
         };
-        let (mut json, mut charts, mut only, mut benched) = (None, None, Vec::new(), false);
+        let (mut json, mut only, mut benched) = (None, Vec::new(), false);
         let mut words = env::args().skip(1);
         while let Some(word) = words.next() {
             let mut value = || words.next().ok_or(format!("{word} needs a value"));
@@ -48,7 +50,6 @@ impl Arguments {
                 "--hold" => plan.hold = seconds(&value()?)? / 1_000,
                 "--retry-delay" => plan.retry_delay = Some(Duration::from_millis(count(&value()?)? as u64)),
                 "--json" => json = Some(value()?.into()),
-                "--charts" => charts = Some(value()?.into()),
                 _ => return Err(format!("unknown argument `{word}`; {KNOWN}").into()),
             }
         }
@@ -58,7 +59,7 @@ impl Arguments {
             for rows in if plan.quick {
                 &QUICK_ROWS[..]
             } else {
-                &ALL_ROWS[..]
+                &["published"]
             } {
                 add_rows(rows, &mut plan)?;
             }
@@ -66,12 +67,13 @@ impl Arguments {
         plan.contenders = ContenderKind::ALL.to_vec();
         plan.contenders
             .retain(|who| only.is_empty() || only.contains(who));
-        Ok(Arguments { plan, json, charts })
+        Ok(Arguments { plan, json })
     }
 }
 
 fn add_rows(word: &str, plan: &mut Plan) -> Outcome {
     let loads = match word {
+        "published" => PUBLISHED.to_vec(),
         "contended" => CONTENDED.to_vec(),
         "one-server" => ONE_SERVER.to_vec(),
         "one-thread" => ONE_THREAD.to_vec(),

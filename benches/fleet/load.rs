@@ -5,6 +5,14 @@ use std::time::Duration;
 
 use crate::common::network::Network::{self, Loopback, Regions, Zones};
 
+/// The rows of the README.
+pub(crate) const PUBLISHED: [Load; 5] = [
+    Load::shared(Regions, 16, 2, 16),
+    Load::shared(Zones, 16, 2, 16),
+    Load::shared(Zones, 16, 2, 512),
+    Load::shared(Loopback, 16, 2, 64),
+    Load::on_one_thread(64),
+];
 pub(crate) const CONTENDED: [Load; 11] = [
     Load::shared(Zones, 16, 2, 16),
     Load::shared(Zones, 16, 2, 64),
@@ -97,6 +105,10 @@ impl Load {
     }
 
     /// Returns the retry delay that gives rslock its highest rate. The more rivals a task has, the more attempts split the vote.
+    ///
+    /// The delays were chosen in steps of about a factor of three. Another delay may lower rslock's waits or its
+    /// servers' work. rslock waits for a random number of whole milliseconds below the delay, so with 1 ms it
+    /// retries at once.
     pub(crate) fn best_retry_delay(self) -> Duration {
         let tasks = self.tasks_per_name();
         Duration::from_millis(match self.network {

@@ -2,30 +2,29 @@
 //!
 //! `cargo bench -p quorlock-benches --bench fleet -- [--rows ROWS]... [--only NAME]... [--seconds N] [--rounds N]`
 //!
-//! `docs/reference/benchmarks/fleet.md` has the results. The output is Markdown; progress goes to the error output.
+//! `docs/reference/benchmarks/README.md` has the results. The output is Markdown; progress goes to the error output.
 //!
 //! Each task takes a random name, holds it for a 5 ms sleep, and asks again at once. The sleep takes about 6 ms on tokio's timer.
 //! Two simultaneous holders of a name fail the benchmark.
 //!
-//! `docs/reference/benchmarks/README.md` lists the contenders' settings. Only the row `durable` waits for a disk: that of the
+//! `benches/README.md` lists the contenders' settings. Only the row `durable` waits for a disk: that of the
 //! temporary folder.
 //!
 //! | argument | meaning |
 //! |---|---|
-//! | `--rows ROWS` | `contended`, `one-thread`, `one-server`, `durable`, `uncontended`, `one-name`, or one row such as `zones:16,2,64`; may be repeated |
+//! | `--rows ROWS` | `published` (the default), `contended`, `one-thread`, `one-server`, `durable`, `uncontended`, `one-name`, or one row such as `zones:16,2,64`; may be repeated |
 //! | `--only NAME` | `quorlock`, `rslock` or `postgres`; may be repeated |
 //! | `--seconds N`, `--warm-up N` | the seconds of a turn's measurement, and of its warm-up |
 //! | `--rounds N` | the rounds of every row |
 //! | `--hold MS` | how long a task holds its lock; with 0, the task only yields |
 //! | `--retry-delay MS` | rslock's retry delay in every row, instead of the best for each |
-//! | `--json FILE`, `--charts FOLDER` | where to write all figures, and the chart |
+//! | `--json FILE` | where to write all figures |
 //! | `--quick` | shows that the benchmark runs; the figures mean nothing |
 //!
 //! One row is `NETWORK:CLIENTS,TASKS,NAMES`, on the network `loopback`, `zones` or `regions`. The benchmark raises its limit of
 //! open files as far as the rows need, and refuses to start if `ulimit -Hn` is lower.
 
 mod arguments;
-mod chart;
 mod clients;
 #[path = "../common/mod.rs"]
 mod common;
@@ -43,9 +42,9 @@ mod servers;
 mod tables;
 mod turn;
 
+use std::fs;
 use std::process::ExitCode;
 use std::time::Instant;
-use std::{fs, thread};
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::time::sleep;
@@ -53,18 +52,14 @@ use tokio::time::sleep;
 use arguments::Arguments;
 use common::Outcome;
 use common::report::{self, RSLOCK_VERSION, Report};
-use contender::{ContenderKind, TTL};
+use contender::ContenderKind;
 use plan::Plan;
 use servers::Servers;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome<ExitCode> {
     let started = Instant::now();
-    let Arguments {
-        mut plan,
-        json,
-        charts,
-    } = Arguments::parse()?;
+    let Arguments { mut plan, json } = Arguments::parse()?;
     let mut report = Report::default();
     if plan.contenders.contains(&ContenderKind::Postgres) && !postgres::is_installed() {
         plan.contenders.retain(|who| who.is_redis());
@@ -75,6 +70,10 @@ async fn main() -> Outcome<ExitCode> {
     let servers = Servers::start(&plan).await?;
     report.note("method", &describe(&plan, &servers).await?);
     report.note(
+        "rounds",
+        &format!("{}, with holds of {:?}", plan.rounds(), plan.hold),
+    );
+    report.note(
         "persistence",
         "none; rows with *fsync* have `appendonly yes` and `appendfsync always`",
     );
@@ -84,9 +83,6 @@ async fn main() -> Outcome<ExitCode> {
     let all = rounds::measure(&plan, &servers, &mut report).await?;
     tables::add(&plan, &all, &mut report);
     servers.shutdown().await;
-    if let Some(folder) = charts {
-        chart::draw(&folder, &plan.contenders, &all)?;
-    }
 
     println!();
     report.note_load("load at the end");
@@ -112,14 +108,9 @@ fn allow_open_files(needed: u64) -> Outcome {
 
 async fn describe(plan: &Plan, servers: &Servers) -> Outcome<String> {
     Ok(format!(
-        "{} and all clients on one machine with {} cores; tokio's default runtime, except in the rows with *one thread*; \
-         quorlock {}, rslock {RSLOCK_VERSION}; \
-         TTL {TTL:?}, held for {:?} by tokio's clock; rounds: {}.{}",
+        "{}, quorlock {}, rslock {RSLOCK_VERSION}.{}",
         servers.describe().await?,
-        thread::available_parallelism()?,
         env!("CARGO_PKG_VERSION"),
-        plan.hold,
-        plan.rounds(),
         report::caveat(plan.quick),
     ))
 }

@@ -5,6 +5,11 @@
 //! * *Free* is the mean time for which a name is wanted and has no holder, before a grant. It begins when the last holder's work
 //!   ends, or when a task asks for a name that nobody holds or wants. Its unit is the network's round trip to a majority of the
 //!   masters, also for PostgreSQL.
+//! * A cell has the median of the rounds, and the lowest and the highest, whose difference is the *spread*. The
+//!   better of quorlock's and rslock's figures is bold if the ranges do not overlap, and the lead exceeds the
+//!   spread of each.
+//! * *Scripts* and *commands* are per server and grant. The commands include those within scripts.
+//! * *Rate x 8 clients* compares two rows, and so two retry delays of rslock.
 //! * *Failed* counts the acquires that returned an error, in all rounds and their warm-ups.
 //! * *Server's us* is one server's CPU time for a grant, with the clients' heartbeats. It is the mean of the masters' main
 //!   threads, or the sum of PostgreSQL's sessions, and needs Linux.

@@ -6,20 +6,11 @@ use std::path::PathBuf;
 
 use crate::common::Outcome;
 
-const KNOWN: &str = "known: --quick --only PART --nodes N --workers N --rounds N --json FILE";
-
-pub(crate) enum Part {
-    Short,
-    Long,
-    Bursts,
-    Leases,
-    Cancelled,
-}
+const KNOWN: &str = "known: --quick --nodes N --workers N --rounds N --json FILE";
 
 #[derive(Default)]
 pub(crate) struct Arguments {
     pub(crate) quick: bool,
-    pub(crate) parts: Vec<Part>,
     pub(crate) nodes: Vec<usize>,
     pub(crate) workers: Vec<usize>,
     pub(crate) rounds: usize,
@@ -37,7 +28,6 @@ impl Arguments {
             match word.as_str() {
                 "--bench" => benched = true,
                 "--quick" => arguments.quick = true,
-                "--only" => arguments.parts.push(part(&value()?)?),
                 "--nodes" => arguments.nodes.push(count(&value()?)?),
                 "--workers" => arguments.workers.push(count(&value()?)?),
                 "--rounds" => rounds = Some(count(&value()?)?),
@@ -48,15 +38,6 @@ impl Arguments {
         // `cargo test --all-targets` runs benchmarks too, only to check that they run.
         arguments.quick |= !benched;
         arguments.rounds = rounds.unwrap_or(if arguments.quick { 1 } else { 3 });
-        if arguments.parts.is_empty() {
-            arguments.parts = vec![
-                Part::Short,
-                Part::Long,
-                Part::Bursts,
-                Part::Leases,
-                Part::Cancelled,
-            ];
-        }
         if arguments.nodes.is_empty() {
             arguments.nodes = vec![5, 1];
         }
@@ -64,17 +45,6 @@ impl Arguments {
             arguments.workers = vec![2, 1];
         }
         Ok(arguments)
-    }
-}
-
-fn part(word: &str) -> Outcome<Part> {
-    match word {
-        "short" => Ok(Part::Short),
-        "long" => Ok(Part::Long),
-        "bursts" => Ok(Part::Bursts),
-        "leases" => Ok(Part::Leases),
-        "cancelled" => Ok(Part::Cancelled),
-        _ => Err(format!("no part is called `{word}`; known: short; long; bursts; leases; cancelled").into()),
     }
 }
 

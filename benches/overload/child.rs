@@ -6,10 +6,10 @@ use std::{env, process, thread};
 use serde_json::{Value, json};
 use tokio::runtime::Builder;
 
+use crate::arrivals;
 use crate::client::Client;
 use crate::common::Outcome;
 use crate::measurement::{Library, Measurement, ORDER, Setting};
-use crate::{arrivals, bursts, leases};
 
 /// In a child process: measures, prints the figures, and exits.
 pub(crate) fn serve_if_child() -> Outcome {
@@ -35,13 +35,11 @@ pub(crate) fn serve_if_child() -> Outcome {
 async fn measure(setting: &Setting, measurement: Measurement) -> Outcome<Value> {
     let library = match measurement {
         Measurement::Spike(spike) => spike.library,
-        _ => Library::Quorlock,
+        Measurement::Capacity => Library::Quorlock,
     };
     let client = Client::connect(library, setting).await?;
     Ok(match measurement {
         Measurement::Capacity => json!(arrivals::capacity(&client, setting).await?),
         Measurement::Spike(spike) => json!(spike.measure(&client, setting).await?),
-        Measurement::Burst { calls } => json!(bursts::measure(&client, calls).await),
-        Measurement::Leases { are_dropped } => json!(leases::measure(&client, setting, are_dropped).await?),
     })
 }

@@ -16,9 +16,9 @@ use crate::common::Outcome;
 use crate::common::rslock::Pool;
 use crate::measurement::{Library, Setting};
 
-pub(crate) const TTL: Duration = Duration::from_secs(30);
+const TTL: Duration = Duration::from_secs(30);
 /// Tokens of a new key prefix's first second are ahead of the clock, which leaves counter keys and rules out plain commands.
-pub(crate) const SETTLING: Duration = Duration::from_millis(1_100);
+const SETTLING: Duration = Duration::from_millis(1_100);
 /// rslock sends each call at once, so without this limit its requests would time out in the connections' queues.
 const RSLOCK_CALLS: usize = 64;
 
@@ -118,13 +118,6 @@ impl Client {
         match &self.locks {
             Locks::Quorlock(redlock) => Ok(redlock.lock(self.new_name()).acquire().await?),
             Locks::Rslock(..) => Err("rslock renews no leases".into()),
-        }
-    }
-
-    /// Returns once all nodes have confirmed all deletions.
-    pub(crate) async fn shutdown(&self) {
-        if let Locks::Quorlock(redlock) = &self.locks {
-            redlock.shutdown_within(Duration::MAX).await;
         }
     }
 

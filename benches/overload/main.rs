@@ -1,38 +1,46 @@
-//! More calls than one client, or one lock, can serve.
+//! More calls than one client can serve: quorlock beside rslock.
 //!
-//! `cargo bench -p quorlock-benches --bench overload -- [--only PART]... [--nodes N]... [--workers N]...`
+//! `cargo bench -p quorlock-benches --bench overload -- [--nodes N]... [--workers N]...`
 //!
-//! `docs/reference/benchmarks/overload.md` has the method and the results. The output is Markdown; progress goes to the error output.
+//! `docs/reference/benchmarks/README.md` has the results. The output is Markdown; progress goes to the error output.
+//!
+//! Each call is a task that locks a name of its own, and releases it at once. Both libraries have a TTL of 30 s,
+//! the nodes are on loopback, and each measurement has a new client process.
+//!
+//! * The *capacity* is quorlock's rate with 256 tasks that each ask again as soon as they are done, as the median
+//!   of three rounds of 1.5 s.
+//! * A thread outside the runtime starts calls at a multiple of the capacity for 8 s, and the locks that are
+//!   completed in the last 4 s count. In the fastest rows, the thread cannot start all calls, and it starts up to
+//!   a third more of rslock's, whose tasks are smaller.
+//! * *Failed* counts quorlock's calls with an unconfirmed release, or with an error other than `Overloaded`.
+//!   *Leases lost* is of ten leases that were acquired before each spike. Both are the sums of all rounds.
+//! * *Bytes a call* is the peak of quorlock's resident memory, over the peak number of unfinished calls. It
+//!   includes the call's tokio task.
 //!
 //! | argument | meaning |
 //! |---|---|
-//! | `--only PART` | `short` or `long` spikes, `bursts`, `leases` or `cancelled`; may be repeated |
-//! | `--nodes N` | the number of nodes, instead of 5 and 1; may be repeated; `cancelled` always has 5 |
-//! | `--workers N` | the runtime's workers, instead of 2 and 1; may be repeated; `bursts` and `leases` take the first, and `cancelled` has 2 |
-//! | `--rounds N` | the rounds of each short spike and burst, and of `cancelled` |
+//! | `--nodes N` | the number of nodes, instead of 5 and 1; may be repeated |
+//! | `--workers N` | the runtime's workers, instead of 2 and 1, which is `current_thread`; may be repeated |
+//! | `--rounds N` | the rounds of each spike |
 //! | `--json FILE` | where to write all figures |
 //! | `--quick` | shows that the benchmark runs; the figures mean nothing |
 
 mod arguments;
 mod arrivals;
-mod bursts;
-mod cancelled;
 mod child;
 mod client;
 #[path = "../common/mod.rs"]
 mod common;
-mod hot_lock;
-mod leases;
 mod measurement;
 mod spike;
 
+use std::fs;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use quorlock::testbed::Testbed;
 use tokio::time::sleep;
 
-use arguments::{Arguments, Part};
+use arguments::Arguments;
 use common::report::{self, RSLOCK_VERSION, Report};
 use common::{Outcome, info};
 use measurement::Setting;
@@ -64,21 +72,12 @@ async fn run_parts() -> Outcome {
         let setting = |testbed: &Testbed| Setting::new(testbed.urls(), workers, arguments.quick);
         settings.extend(testbeds.iter().map(setting));
     }
-    let first_runtime = &settings[..testbeds.len()];
     let mut report = Report::default();
     report.note("method", &describe(&testbeds[0], arguments.quick).await?);
     report.note_load("load at the start");
     sleep(settings[0].time(UP_FOR)).await;
 
-    for part in &arguments.parts {
-        match part {
-            Part::Short => spike::add_short_spikes(&settings, arguments.rounds, &mut report).await,
-            Part::Long => spike::add_long_spikes(&settings, &mut report).await,
-            Part::Bursts => bursts::add_table(first_runtime, arguments.rounds, &mut report).await,
-            Part::Leases => leases::add_table(first_runtime, &mut report).await,
-            Part::Cancelled => cancelled::add_table(&arguments, &mut report).await?,
-        }
-    }
+    spike::add_table(&settings, arguments.rounds, &mut report).await;
     for testbed in testbeds {
         testbed.shutdown().await;
     }
@@ -86,11 +85,7 @@ async fn run_parts() -> Outcome {
     println!();
     report.note_load("load at the end");
     report.note("took", &format!("{:.0} s", started.elapsed().as_secs_f64()));
-    let is_violated = report.is_violated();
     let figures = report.finish();
-    if is_violated {
-        return Err("a lock had two holders".into());
-    }
     if let Some(file) = arguments.json {
         fs::write(file, format!("{figures:#}\n"))?;
     }
@@ -100,9 +95,7 @@ async fn run_parts() -> Outcome {
 async fn describe(testbed: &Testbed, quick: bool) -> Outcome<String> {
     let server = info::version(&testbed.nodes()[0]).await?;
     Ok(format!(
-        "{server} and the client on one machine with {} cores; quorlock {}, \
-         rslock {RSLOCK_VERSION}.{}",
-        thread::available_parallelism()?,
+        "{server}, quorlock {}, rslock {RSLOCK_VERSION}.{}",
         env!("CARGO_PKG_VERSION"),
         report::caveat(quick),
     ))

@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
-use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::common::Outcome;
@@ -32,31 +31,21 @@ pub(crate) struct Setting {
     /// One stands for the `current_thread` runtime.
     pub(crate) workers: usize,
     pub(crate) quick: bool,
-    #[serde(skip)]
-    capacity: OnceCell<Option<f64>>,
 }
 
 impl Setting {
     pub(crate) fn new(urls: Vec<String>, workers: usize, quick: bool) -> Setting {
-        Setting {
-            urls,
-            workers,
-            quick,
-            capacity: OnceCell::new(),
-        }
+        Setting { urls, workers, quick }
     }
 
-    /// Returns the median capacity. It is measured once, so that all shares of it can be compared.
+    /// Returns the median capacity.
     pub(crate) async fn capacity(&self, report: &mut Report) -> Option<f64> {
-        let measure = || async move {
-            let mut rates = Vec::new();
-            for _ in 0..CAPACITY_ROUNDS {
-                rates.push(Measurement::Capacity.run::<f64>(self, report).await?);
-            }
-            eprintln!("capacities: {rates:.0?}");
-            Some(median(rates))
-        };
-        *self.capacity.get_or_init(measure).await
+        let mut rates = Vec::new();
+        for _ in 0..CAPACITY_ROUNDS {
+            rates.push(Measurement::Capacity.run::<f64>(self, report).await?);
+        }
+        eprintln!("capacities: {rates:.0?}");
+        Some(median(rates))
     }
 
     /// Shortens a time in a quick run.
@@ -80,15 +69,12 @@ pub(crate) struct Spike {
     pub(crate) library: Library,
     pub(crate) capacity: f64,
     pub(crate) load: f64,
-    pub(crate) is_long: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Measurement {
     Capacity,
     Spike(Spike),
-    Burst { calls: u64 },
-    Leases { are_dropped: bool },
 }
 
 impl Measurement {
@@ -120,7 +106,7 @@ impl Measurement {
     fn time_limit(self) -> Duration {
         match self {
             Measurement::Spike(_) => Duration::from_secs(70),
-            _ => Duration::from_secs(20),
+            Measurement::Capacity => Duration::from_secs(20),
         }
     }
 }

@@ -1,16 +1,17 @@
-//! How the cost of one node grows with a fleet: with its idle clients, with the waiters for one name, and with the locks that are listed.
+//! How the cost of one node grows with a fleet: with its idle clients, and with the waiters for one name.
 //!
-//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters|listing] [--json FILE]`. It needs Linux, and takes about four
-//! minutes. `docs/reference/benchmarks/fleet.md` has the results.
+//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters] [--json FILE]`. It needs Linux, and takes about four
+//! minutes. `docs/reference/benchmarks/README.md` has the results.
 //!
 //! Each row has servers of its own. Light rows run at the same time, and a row that can saturate a core runs alone.
+//! All clients share one thread. The servers' work without those clients is subtracted. A `lead` is an election
+//! with a TTL of 15 s. Each waiter holds the lock for 5 ms, and then waits again.
 
 #[path = "../common/mod.rs"]
 mod common;
 
 mod clients;
 mod idle;
-mod listing;
 mod meter;
 mod waiters;
 
@@ -23,7 +24,7 @@ use common::report::{Report, Row, caveat};
 use common::{Outcome, info};
 use idle::Setup;
 
-const PARTS: [&str; 3] = ["idle", "waiters", "listing"];
+const PARTS: [&str; 2] = ["idle", "waiters"];
 /// The numbers of clients, in groups that run at the same time.
 const IDLE: &[&[(Setup, usize)]] = &[
     &[(Setup::Defaults, 1_000)],
@@ -36,8 +37,7 @@ const IDLE: &[&[(Setup, usize)]] = &[
         (Setup::Cluster { partitions: 16 }, 10),
     ],
 ];
-const WAITERS: &[&[usize]] = &[&[8, 64, 256], &[1_000], &[2_500]];
-const LISTED_LOCKS: usize = 100_000;
+const WAITERS: &[&[usize]] = &[&[8, 64, 256], &[1_000]];
 
 #[derive(Clone, Copy)]
 struct Times {
@@ -100,10 +100,6 @@ async fn main() -> Outcome {
         report.table("a waiter behind a long hold", "waiters", waiting);
         report.table("a grant among waiters", "waiters", granted);
     }
-    if runs("listing") {
-        let locks = if is_quick { 20 } else { LISTED_LOCKS };
-        report.table("Listing", "locks", vec![listing::list(locks).await?]);
-    }
     let figures = report.finish();
     if let Some(file) = value_of("--json") {
         std::fs::write(file, format!("{figures:#}\n"))?;
@@ -125,7 +121,5 @@ async fn describe() -> Outcome<String> {
     let server = info::version(&testbed.nodes()[0]).await?;
     testbed.shutdown().await;
     let version = env!("CARGO_PKG_VERSION");
-    Ok(format!(
-        "{server} without persistence, and all clients in one thread; quorlock {version}."
-    ))
+    Ok(format!("{server}, quorlock {version}."))
 }

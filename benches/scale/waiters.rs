@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use quorlock::Redlock;
-use quorlock::testbed::Testbed;
+use quorlock::testbed::{TestNode, Testbed};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::clients::{builder, connect, start_servers};
-use crate::common::Outcome;
 use crate::common::report::Row;
 use crate::common::server_work::start_backlog;
+use crate::common::{Outcome, info};
 use crate::meter::Work;
 use crate::{Measured, Times};
 
@@ -21,6 +21,8 @@ const NAME: &str = "job";
 const HOLD: Duration = Duration::from_millis(5);
 /// How long it may take until each waiter has had the lock once.
 const SERVING_LIMIT: Duration = Duration::from_secs(70);
+/// Three guard windows.
+const DIALLING_LIMIT: Duration = Duration::from_secs(90);
 
 #[derive(Default)]
 struct Counts {
@@ -43,7 +45,7 @@ pub(crate) async fn measure(count: usize, times: Times) -> Outcome<(Row, Measure
     let start = |client: &Redlock| drop(tasks.spawn(take_turns(client.clone(), counts.clone())));
     let fleet = connect(count, || builder(&urls), start).await;
     let connected = fleet.clients.len();
-    sleep(times.settle).await;
+    await_end_of_dials(&testbed.nodes()[0], times.settle).await?;
     let (waiting, ()) = Work::rates(&testbed, sleep(times.window)).await;
 
     let (busy, (grants, seconds)) = Work::rates(&testbed, async {
@@ -81,6 +83,24 @@ pub(crate) async fn measure(count: usize, times: Times) -> Outcome<(Row, Measure
             .row_for_each(count.to_string(), connected),
         grants,
     ))
+}
+
+/// Waits until no client has opened a connection for the time `quiet`.
+///
+/// The node has a replication backlog, so in a client's first guard window, each heartbeat dials the address
+/// again (M9). That doubles the client's traffic, and is no part of its lasting cost.
+async fn await_end_of_dials(node: &TestNode, quiet: Duration) -> Outcome {
+    let connections = || info::number(node, "stats", "total_connections_received");
+    let began = Instant::now();
+    while began.elapsed() < DIALLING_LIMIT {
+        let before = connections().await?;
+        sleep(quiet).await;
+        // The reading opens a connection itself.
+        if connections().await? - before <= 1.0 {
+            return Ok(());
+        }
+    }
+    Err(format!("the waiters still open connections after {DIALLING_LIMIT:?}").into())
 }
 
 /// Waits again after each release, so that the queue keeps its length.

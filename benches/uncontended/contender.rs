@@ -2,7 +2,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use quorlock::node::NodeState;
 use quorlock::{Lease, Redlock, RedlockBuilder};
 use rslock::Lock;
 
@@ -74,13 +73,6 @@ impl Quorlock {
 
     pub(crate) async fn connect(builder: RedlockBuilder) -> Outcome<Self> {
         Ok(Quorlock(builder.connect().await?))
-    }
-
-    /// Returns how many nodes are up, as this client sees them.
-    pub(crate) fn up(&self) -> usize {
-        let nodes = self.0.nodes();
-        let is_up = |state: &NodeState| matches!(state, NodeState::Up { .. });
-        nodes.iter().filter(|node| is_up(&node.state)).count()
     }
 }
 

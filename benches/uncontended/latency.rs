@@ -1,4 +1,12 @@
 //! The latency of a lone acquire and of its release, on each network. `make latency` runs this part.
+//!
+//! * The calls come from a spawned task, which sleeps for 1 ms before each. tokio's timer rounds each sleep up
+//!   by as much as 1 ms. On a single-threaded runtime, quorlock's ratio after a pause is somewhat higher.
+//! * In zones and regions, the client is at the first site, beside two masters. A quorum is 4 or 20 ms away,
+//!   and the farthest master 4 or 40 ms. The timer adds 2 to 3 ms to each of those round trips.
+//! * The masters of the row with fsync share the disk of the temporary directory.
+//! * The percentiles are those of all rounds' calls together. A contender makes around a hundred calls across
+//!   regions, and rslock four beside a hung node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +16,7 @@ use tokio::runtime::Handle;
 
 use crate::Outcome;
 use crate::all_contenders::AllContenders;
-use crate::common::network::{Addresses, Endpoint, Network, forward};
+use crate::common::network::{Addresses, Network};
 use crate::common::report::Report;
 use crate::measure::Pace;
 use crate::plan::Plan;
@@ -16,32 +24,22 @@ use crate::servers::{self, addresses};
 
 /// From the middle of the list: no contender may profit from its order.
 const ODD_NODE: usize = 2;
-const SLOWER_BY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Nodes {
     On(Network),
     /// On loopback, with `appendfsync always`.
     Syncing,
-    OneSlower,
     OneHung,
 }
 
 /// Each row, with its rounds and the milliseconds of a turn. On loopback the machine's noise decides, so turns are short and many.
-const ROWS: [(&str, Nodes, Pace, usize, u64); 7] = [
-    ("loopback", Nodes::On(Network::Loopback), Pace::Paused, 25, 120),
-    (
-        "loopback, back to back",
-        Nodes::On(Network::Loopback),
-        Pace::BackToBack,
-        25,
-        40,
-    ),
-    ("loopback, fsync", Nodes::Syncing, Pace::Paused, 10, 250),
-    ("zones", Nodes::On(Network::Zones), Pace::Paused, 5, 600),
-    ("regions", Nodes::On(Network::Regions), Pace::Paused, 5, 1_400),
-    ("one node 20 ms slower", Nodes::OneSlower, Pace::Paused, 5, 600),
-    ("one node hung", Nodes::OneHung, Pace::Paused, 4, 400),
+const ROWS: [(&str, Nodes, usize, u64); 5] = [
+    ("loopback", Nodes::On(Network::Loopback), 25, 120),
+    ("loopback, fsync", Nodes::Syncing, 10, 250),
+    ("zones", Nodes::On(Network::Zones), 5, 600),
+    ("regions", Nodes::On(Network::Regions), 5, 1_400),
+    ("one node hung", Nodes::OneHung, 4, 400),
 ];
 
 pub(crate) async fn run(
@@ -51,7 +49,7 @@ pub(crate) async fn run(
     report: &mut Report,
 ) -> Outcome<()> {
     let mut rows = Vec::new();
-    for (name, nodes, pace, rounds, turn) in ROWS {
+    for (name, nodes, rounds, turn) in ROWS {
         eprintln!("measuring: {name}");
         // Started only for their row, because their syncs would disturb the other rows.
         let syncing = match nodes {
@@ -62,9 +60,7 @@ pub(crate) async fn run(
         let addresses = forwarders.spawn(reach(addresses(testbed), nodes)).await??;
         let contenders = AllContenders::connect(&addresses).await?;
         // Between two calls, the floor would otherwise wait for that node's answer.
-        contenders
-            .floor
-            .set_awake(ODD_NODE, matches!(nodes, Nodes::On(_) | Nodes::Syncing));
+        contenders.floor.set_awake(ODD_NODE, nodes != Nodes::OneHung);
         if nodes == Nodes::OneHung {
             testbed.nodes()[ODD_NODE].stop()?;
         }
@@ -72,7 +68,7 @@ pub(crate) async fn run(
         rows.push((
             name,
             contenders
-                .latency(rounds, pace, Duration::from_millis(turn))
+                .latency(rounds, Pace::Paused, Duration::from_millis(turn))
                 .await?,
         ));
         testbed.nodes()[ODD_NODE].resume()?;
@@ -86,18 +82,12 @@ pub(crate) async fn run(
 
 /// Returns the addresses at which a client of the first site finds the masters.
 async fn reach(mut masters: Vec<SocketAddr>, nodes: Nodes) -> std::io::Result<Vec<SocketAddr>> {
-    match nodes {
-        Nodes::On(network) => {
-            let servers = Addresses {
-                masters,
-                postgres: None,
-            };
-            masters = network.sites(&servers).await?.swap_remove(0).masters;
-        }
-        Nodes::OneSlower => {
-            masters[ODD_NODE] = forward(Endpoint::Tcp(masters[ODD_NODE]), SLOWER_BY / 2).await?
-        }
-        Nodes::Syncing | Nodes::OneHung => {}
+    if let Nodes::On(network) = nodes {
+        let servers = Addresses {
+            masters,
+            postgres: None,
+        };
+        masters = network.sites(&servers).await?.swap_remove(0).masters;
     }
     Ok(masters)
 }

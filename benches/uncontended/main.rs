@@ -2,9 +2,10 @@
 //!
 //! `cargo bench -p quorlock-benches --bench uncontended -- [--quick] [--only PART] [--server PROGRAM]... [--json FILE]`
 //!
-//! `docs/reference/benchmarks/README.md` describes the method.
+//! `docs/reference/benchmarks/README.md` has the results, and `benches/README.md` the contenders' settings.
+//! Every name is new. The parts are `latency`, `throughput` and `peer`, and their modules describe them.
 //!
-//! The feature `metrics` is off. `--quick` only shows that the benchmark runs, and a wrong name after `--only` lists the parts.
+//! The feature `metrics` is off. `--quick` only shows that the benchmark runs.
 
 mod all_contenders;
 #[path = "../common/mod.rs"]
@@ -20,13 +21,12 @@ mod tables;
 mod throughput;
 
 use std::error::Error;
+use std::fs;
 use std::time::Instant;
-use std::{env, fs, thread};
 
 use quorlock::testbed::Testbed;
 use tokio::runtime::Handle;
 
-use all_contenders::AllContenders;
 use common::report::{self, RSLOCK_VERSION, Report};
 use common::runtime;
 use plan::{Arguments, Plan};
@@ -35,11 +35,6 @@ use servers::{addresses, in_memory};
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 fn main() -> Outcome<()> {
-    if let [_, first, job] = &env::args_os().collect::<Vec<_>>()[..]
-        && first == peer::processes::WORKER
-    {
-        return peer::processes::worker(&job.to_string_lossy());
-    }
     let arguments = Arguments::parse()?;
     let plan = if arguments.quick { Plan::QUICK } else { Plan::FULL };
     let started = Instant::now();
@@ -84,27 +79,18 @@ async fn other_parts(
     if arguments.wants("throughput") {
         throughput::run(&addresses(&testbed), plan, report).await?;
     }
-    if arguments.wants("stopped") {
-        let all_contenders = AllContenders::connect(&addresses(&testbed)).await?;
-        all_contenders.stopped(&testbed, plan, report).await?;
-    }
     testbed.shutdown().await;
     Ok(())
 }
 
 async fn describe(report: &mut Report, arguments: &Arguments, testbed: &Testbed) -> Outcome<()> {
     let version = servers::version(testbed).await?;
-    let cores = thread::available_parallelism()?;
     let quick = report::caveat(arguments.quick);
     report.note(
         "method",
         &format!(
-            "5 masters ({version}) and the client on one machine with {cores} cores; tokio's default runtime; quorlock {}, \
-             rslock {}; every name is new; TTL {:?}. One task sleeps for 1 ms before each call, except *back to back*. Contenders \
-             take turns; a ratio is the median of the rounds' ratios. The *floor* is five bare sockets.{quick}",
+            "{version}, quorlock {}, rslock {RSLOCK_VERSION}.{quick}",
             env!("CARGO_PKG_VERSION"),
-            RSLOCK_VERSION,
-            contender::TTL,
         ),
     );
     Ok(())

@@ -2,10 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
-use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep;
 
 use crate::Outcome;
 use crate::common::stats::percentile_us;
@@ -34,15 +32,11 @@ impl Pace {
 pub(crate) struct Sample {
     acquires: Vec<Duration>,
     releases: Vec<Duration>,
-    /// The number of pairs, with those outside the measured window.
-    pub(crate) all_pairs: usize,
     pub(crate) failures: Failures,
     pub(crate) elapsed: Duration,
-    /// The CPU time of all threads of this process.
-    pub(crate) cpu: Duration,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default)]
 pub(crate) struct Failures {
     pub(crate) count: usize,
     pub(crate) first: Option<Failure>,
@@ -78,10 +72,6 @@ impl Sample {
 
     pub(crate) fn pairs_per_second(&self) -> f64 {
         self.pairs() as f64 / self.elapsed.as_secs_f64()
-    }
-
-    pub(crate) fn cpu_us_per_pair(&self) -> f64 {
-        self.cpu.as_secs_f64() * 1e6 / self.pairs() as f64
     }
 
     /// Returns the latencies of several rounds together.
@@ -121,7 +111,6 @@ impl Sample {
         }
         match outcome {
             Ok(()) => {
-                self.all_pairs += 1;
                 self.acquires.push(acquired);
                 self.releases.push(released);
             }
@@ -170,20 +159,12 @@ pub(crate) async fn side_by_side<C: Contender>(contender: &C, tasks: usize, wind
             }
         });
     }
-    sleep_until(from.into()).await;
-    let (started, cpu) = (Instant::now(), cpu_time());
-    sleep_until(until.into()).await;
-    let mut all = Sample {
-        elapsed: started.elapsed(),
-        cpu: cpu_time() - cpu,
-        ..Sample::default()
-    };
+    let mut all = Sample::default();
     while let Some(finished) = running.join_next().await {
         match finished {
             Ok(mut sample) => {
                 all.acquires.append(&mut sample.acquires);
                 all.releases.append(&mut sample.releases);
-                all.all_pairs += sample.all_pairs;
                 all.failures.merge(&sample.failures);
             }
             Err(panic) => all.failures.add(panic.to_string()),
@@ -197,9 +178,4 @@ pub(crate) async fn side_by_side<C: Contender>(contender: &C, tasks: usize, wind
 /// Lets late answers to one contender end before the next one's turn.
 pub(crate) async fn pause() {
     sleep(Duration::from_millis(20)).await;
-}
-
-fn cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

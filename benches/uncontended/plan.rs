@@ -10,12 +10,6 @@ pub(crate) struct Plan {
     pub(crate) rounds: usize,
     pub(crate) most_latency_rounds: usize,
     pub(crate) window: Duration,
-    /// The rounds on one node, on a Sentinel group and on a cluster.
-    pub(crate) deployment_rounds: usize,
-    pub(crate) stop_rounds: usize,
-    pub(crate) stop_window: Duration,
-    /// From the stop of a node to the second measurement. By then, quorlock has given up the connection.
-    pub(crate) stopped_for: Duration,
 }
 
 impl Plan {
@@ -23,24 +17,16 @@ impl Plan {
         rounds: 5,
         most_latency_rounds: usize::MAX,
         window: Duration::from_millis(300),
-        deployment_rounds: 3,
-        stop_rounds: 3,
-        stop_window: Duration::from_millis(800),
-        stopped_for: Duration::from_millis(3_600),
     };
 
     pub(crate) const QUICK: Plan = Plan {
         rounds: 1,
         most_latency_rounds: 1,
         window: Duration::from_millis(200),
-        deployment_rounds: 1,
-        stop_rounds: 1,
-        stop_window: Duration::from_millis(150),
-        stopped_for: Duration::from_millis(400),
     };
 }
 
-const PARTS: [&str; 4] = ["peer", "latency", "throughput", "stopped"];
+const PARTS: [&str; 3] = ["peer", "latency", "throughput"];
 
 pub(crate) struct Arguments {
     pub(crate) quick: bool,

@@ -1,11 +1,11 @@
-//! Starts the servers, and reads their statistics.
+//! Starts the servers, and reads their version.
 
 use std::net::SocketAddr;
 
 use quorlock::testbed::{TestNode, Testbed, TestbedBuilder};
 
 use crate::Outcome;
-use crate::common::info::{self, field, info};
+use crate::common::info;
 use crate::common::init;
 use crate::contender::Quorlock;
 
@@ -47,32 +47,4 @@ pub(crate) fn urls(addresses: &[SocketAddr]) -> Vec<String> {
 /// Returns the servers' product and version, such as "Valkey 9.1.0".
 pub(crate) async fn version(testbed: &Testbed) -> Outcome<String> {
     info::version(&testbed.nodes()[0]).await
-}
-
-/// Returns a server's CPU time so far, in microseconds, as the mean of all. It includes the kernel's work on the sockets.
-pub(crate) async fn cpu_us(testbed: &Testbed) -> Outcome<f64> {
-    let mut seconds = 0.0;
-    for node in testbed.nodes() {
-        let info = info(node, "cpu").await?;
-        for name in ["used_cpu_user", "used_cpu_sys"] {
-            seconds += field(&info, name).ok_or("no CPU time in INFO")?.parse::<f64>()?;
-        }
-    }
-    Ok(seconds * 1e6 / testbed.nodes().len() as f64)
-}
-
-/// Returns how often a server has executed the command so far, in scripts or not, as the mean of all.
-pub(crate) async fn calls(testbed: &Testbed, command: &str) -> Outcome<f64> {
-    let mut calls = 0.0;
-    for node in testbed.nodes() {
-        let info = info(node, "commandstats").await?;
-        // A command has no line before its first call.
-        if let Some(figures) = field(&info, &format!("cmdstat_{command}")) {
-            let count = figures
-                .split(',')
-                .find_map(|figure| figure.strip_prefix("calls="));
-            calls += count.ok_or("no calls in INFO")?.parse::<f64>()?;
-        }
-    }
-    Ok(calls / testbed.nodes().len() as f64)
 }

@@ -24,7 +24,7 @@ impl Series {
     }
 
     /// Returns the median of the rounds' ratios: a slow round does not matter.
-    fn ratio(&self, base: &Series, value: impl Fn(&Sample) -> f64) -> f64 {
+    pub(crate) fn ratio(&self, base: &Series, value: impl Fn(&Sample) -> f64) -> f64 {
         let pairs = self.rounds.iter().zip(&base.rounds);
         median(pairs.map(|(mine, theirs)| value(mine) / value(theirs)))
     }
@@ -90,27 +90,7 @@ impl Report {
         self.table("pairs a second", "tasks", rows);
     }
 
-    /// Adds contenders under several conditions, as ratios to the first condition, which is the healthy one.
-    pub(crate) fn worlds(&mut self, title: &str, all: &[(&str, &[Series])]) {
-        let mut rows = Vec::new();
-        for (name, worlds) in all {
-            worlds.iter().for_each(|series| self.failures(name, series));
-            for series in &worlds[1..] {
-                let mut row = Row::new(format!("{name}, {}", series.name));
-                for (call, percentile) in CALLS {
-                    let ratio = series.ratio(&worlds[0], |sample| percentile(sample, 50.0));
-                    row.show(call, call, ratio, if ratio < 100.0 { 2 } else { 0 });
-                }
-                if *name == "floor" {
-                    row.hide();
-                }
-                rows.push(row);
-            }
-        }
-        self.table(title, "p50 x healthy", rows);
-    }
-
-    fn failures(&mut self, title: &str, series: &Series) {
+    pub(crate) fn failures(&mut self, title: &str, series: &Series) {
         let mut failures = Failures::default();
         series
             .rounds

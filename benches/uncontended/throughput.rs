@@ -1,4 +1,6 @@
 //! The pairs a second of one process with few and with many tasks, on loopback.
+//!
+//! Each task acquires and releases one new name after the other.
 
 use std::net::SocketAddr;
 
@@ -10,7 +12,7 @@ use crate::plan::Plan;
 use crate::servers::urls;
 use crate::tables::Series;
 
-const TASKS: [usize; 4] = [1, 8, 64, 512];
+pub(crate) const TASKS: [usize; 4] = [1, 8, 64, 512];
 
 pub(crate) async fn run(addresses: &[SocketAddr], plan: &Plan, report: &mut Report) -> Outcome<()> {
     let urls = urls(addresses);
