@@ -8,7 +8,7 @@ from collections import Counter
 
 from masters import first_start
 from namespace import APPLICATION_IMAGE, HERE, Namespace, check, wait_until
-from pages import KUBERNETES, block, fill, inline
+from pages import KUBERNETES, ROOT, fill, inline
 
 # Prints the old pods' logs until their containers end. The traffic begins before the rollout, and also reaches the last new pod.
 ROLL = """
@@ -43,7 +43,7 @@ def paid_after_term(log: str) -> list[list[int]]:
 
 def rollout(namespace: Namespace) -> None:
     first_start(namespace)
-    deployment = block(KUBERNETES, "yaml", "kind: Deployment")
+    deployment = (ROOT / "deploy/kubernetes/billing.yaml").read_text()
     namespace.apply(fill(deployment, {"example/billing": APPLICATION_IMAGE, "/opt/service": "service"}))
     namespace.sh(inline(KUBERNETES, "kubectl expose"))
     namespace.sh("kubectl rollout status deployment/billing --timeout 2m")

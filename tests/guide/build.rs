@@ -65,7 +65,13 @@ fn main() {
         ],
     );
     functions(
-        &["docs/reference/moving.md", "docs/reference/once.md"],
+        &[
+            "docs/reference/moving.md",
+            "docs/reference/once.md",
+            "examples/moving/locks.rs",
+            "examples/moving/scheduler.rs",
+            "examples/moving/sweep.rs",
+        ],
         "moving",
         &[
             (
@@ -248,7 +254,11 @@ fn block_with(page: &str, text: &str) -> String {
 }
 
 fn functions(pages: &[&str], name: &str, replacements: &[Replacement]) {
-    let code: String = pages.iter().flat_map(|page| blocks(page, "rust")).collect();
+    let code_of = |page: &&str| match page.strip_prefix("examples/") {
+        Some(file) => example_code(file.trim_end_matches(".rs")),
+        None => blocks(page, "rust").concat(),
+    };
+    let code: String = pages.iter().map(code_of).collect();
     // The blocks share one module, so each import may appear only once.
     let mut lines = Vec::new();
     for line in code.lines() {

@@ -1,5 +1,5 @@
-//! Runs each pattern of `docs/reference/moving.md` and `docs/reference/once.md`. `ports.rs` has the tables'
-//! rows.
+//! Runs each pattern of `docs/reference/moving.md`, `examples/moving/` and `docs/reference/once.md`. `ports.rs`
+//! has the tables' rows.
 
 include!(concat!(env!("OUT_DIR"), "/moving.rs"));
 

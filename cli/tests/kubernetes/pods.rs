@@ -1,23 +1,20 @@
 //! What every pod of the manifests and of the pages must declare.
 
-use yaml_rust2::{Yaml, YamlLoader};
+use yaml_rust2::Yaml;
 
 use super::manifests::{items, resource, string};
-use crate::recipes::block_in;
 
-const PAGE: &str = include_str!("../../../docs/reference/kubernetes.md");
 const SERVICE: &str = include_str!("../../../examples/service.rs");
 
 /// Returns the name and the pod's spec of each workload.
 fn pods() -> [(&'static str, Yaml); 5] {
     let cron_job = resource("cronjob.yaml", "CronJob");
-    let mut service = YamlLoader::load_from_str(&block_in(PAGE, "yaml", "kind: Deployment")).unwrap();
     [
         ("masters", resource("masters.yaml", "StatefulSet")),
         ("exporter", resource("exporter.yaml", "Deployment")),
         ("job", cron_job["spec"]["jobTemplate"].clone()),
         ("leader", resource("leader.yaml", "Deployment")),
-        ("service", service.remove(0)),
+        ("service", resource("billing.yaml", "Deployment")),
     ]
     .map(|(name, workload)| (name, workload["spec"]["template"]["spec"].clone()))
 }

@@ -1,0 +1,46 @@
+//! Separate calls to lock and unlock, with the leases in a map. Nothing renews their TTL of 60 s, which the client's
+//! `ttl` must cover, and with the restart guard also its `guard_window`.
+//!
+//! Cancelling `lock` or `unlock` leaves no lock behind. At shutdown, clear the map once the requests have ended,
+//! because `drain` waits for every lease.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+pub(crate) struct Locks {
+    pub(crate) redlock: quorlock::Redlock,
+    pub(crate) leases: Mutex<HashMap<String, quorlock::Lease>>,
+}
+
+impl Locks {
+    /// Returns `false` if the lock is held.
+    pub(crate) async fn lock(&self, key: &str) -> quorlock::Result<bool> {
+        let request = self
+            .redlock
+            .lock(key)
+            .ttl(Duration::from_secs(60))
+            .watchdog(false);
+        let lease = match request.try_acquire().await {
+            Ok(lease) => lease,
+            Err(error) if error.is_held() => return Ok(false),
+            Err(error) => return Err(error.into()),
+        };
+        let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        leases.retain(|_, lease| lease.is_held()); // forget the leases that have ended
+        leases.insert(key.to_owned(), lease);
+        Ok(true)
+    }
+
+    /// After the TTL, this can release the lock of the next caller in the same process.
+    pub(crate) async fn unlock(&self, key: &str) {
+        let lease = self
+            .leases
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(key);
+        if let Some(lease) = lease {
+            let _outcome = lease.release().await;
+        }
+    }
+}
