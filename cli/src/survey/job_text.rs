@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp;
 use quorlock::cli::{JobRecord, Recurrence, RunEnd};
 
-use super::jobs::{Job, JobState, zone_name};
+use super::jobs::{Job, JobState, has_reached_time_limit, zone_name};
 use crate::exit;
 use crate::output::format::{counted, hours_or_days, utc};
 
