@@ -3,9 +3,9 @@
 use common::eventually;
 use quorlock::testbed::{Data, Testbed};
 
-use super::free_address;
 use super::prometheus::Prometheus;
 use super::tool::{Exporter, run_job};
+use super::{free_address, shorten_guard_window};
 
 const ALERT: &str = "QuorlockJobFailed";
 const GAUGE: &str = "quorlock_exporter_job_failed";
@@ -13,6 +13,7 @@ const GAUGE: &str = "quorlock_exporter_job_failed";
 pub(super) async fn a_failed_jobs_ticket_outlasts_restarts_until_a_success() {
     let testbed = Testbed::start(3).await.unwrap();
     let (urls, address) = (testbed.urls(), free_address());
+    shorten_guard_window(&urls).await;
     run_job(&urls, 1).await;
     let exporter = Exporter::start(&urls, address).await;
     let prometheus = Prometheus::start(&[], address).await;

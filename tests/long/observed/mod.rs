@@ -70,15 +70,7 @@ fn the_rules_are_right() {
 async fn panels_have_data_and_alerts_fire_and_end() {
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();
-    // A restarted node gives no locks for the guard window, which is half a minute by default.
-    let operator = Redlock::builder().urls(&urls).connect_timeout(PATIENCE).observe();
-    operator
-        .connect()
-        .await
-        .unwrap()
-        .set_guard_window(SERVICE_TTL)
-        .await
-        .unwrap();
+    shorten_guard_window(&urls).await;
     run_job(&urls, 1).await;
     let services: Vec<(SocketAddr, Child)> = (0..3).map(|_| start_service(&urls)).collect();
     let services_at: Vec<SocketAddr> = services.iter().map(|(address, _)| *address).collect();
@@ -161,6 +153,13 @@ async fn panels_have_data_and_alerts_fire_and_end() {
     if let Some(file) = env::var_os("QUORLOCK_PICTURE") {
         picture::draw(&prometheus, file.as_ref()).await;
     }
+}
+
+/// A restarted node gives no locks for the guard window, which is half a minute by default.
+async fn shorten_guard_window(urls: &[String]) {
+    let operator = Redlock::builder().urls(urls).connect_timeout(PATIENCE).observe();
+    let operator = operator.connect().await.unwrap();
+    operator.set_guard_window(SERVICE_TTL).await.unwrap();
 }
 
 /// Returns the queries in the last table of the document, as a reader sees them.
