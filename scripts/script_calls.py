@@ -2,7 +2,7 @@
 
 The calls come in short scenarios. Each begins with an empty server, and has a few owners who compete for a few locks.
 Choices depend on the stored state, so that holders release, woken waiters ask, and the clock stops right at an expiry.
-Requests have the form that src/redis/scripts/lock.rs encodes. docs/reference/formats.md describes the stored values.
+Requests have the form that src/redis/scripts/lock.rs encodes. docs/design/encodings.md describes the stored values.
 """
 
 import random

@@ -56,6 +56,22 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// # assert!(is_held(&request.clone().try_run(async |_| anyhow::Ok(())).await.unwrap_err()));
 /// # assert!(is_held(&request.await.unwrap_err().into())) }
 /// ```
+///
+/// # What to do
+/// [`AcquireError`], [`RunError`] and [`ConnectError`] say what each of these variants means.
+///
+/// | what to do | after |
+/// |---|---|
+/// | Skip the work, or wait longer. | `Held` |
+/// | Retry after a pause. | `Overloaded`, `Undecided`, `TooManyReaders`, and a `PeriodUnknown` or `Lost` that `is_retryable()` |
+/// | Retry after a pause, or await `ready()`. | `NoQuorum` |
+/// | Retry, and use a longer TTL. | `TooLate` |
+/// | Correct the setting, node or name that the message names. | `Config`, `Misconfigured`, `OtherKind`, and any other `PeriodUnknown` |
+/// | Give all clients [one list of nodes](crate::docs::production#one-list-for-all-clients). | `OtherNodes` |
+/// | Stop, or connect again. | `ShutDown`, `RuntimeEnded` |
+/// | Stop writing, and drop the lease. [The work may be done](crate::docs::library#errors). | `ScopeLost`, and any other `Lost` |
+/// | Log the error. The work is done, but may run again. | `NotMarked` |
+/// | Check the work's result yourself. | `NoAttemptLeft` |
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

@@ -69,6 +69,7 @@ pub mod design {
     page!(composite, "../docs/design/composite.md");
     page!(connections, "../docs/design/connections.md");
     page!(data_loss, "../docs/design/data-loss.md");
+    page!(encodings, "../docs/design/encodings.md");
     page!(fail_overs, "../docs/design/fail-overs.md");
     page!(failures, "../docs/design/failures.md");
     page!(fencing, "../docs/design/fencing.md");

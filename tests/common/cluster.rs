@@ -18,7 +18,7 @@ const SLOTS_OF_TWO: [[(i64, &str); 3]; 2] = [
     [(4_096, "{2/6965}"), (9_557, "{2/49441}"), (15_018, "{2/11087}")],
 ];
 
-/// Returns the slots of a partition, as `docs/reference/formats.md` describes them.
+/// Returns the slots of a partition, as `docs/design/encodings.md` describes them.
 pub fn slot_numbers(partition: usize, partitions: usize) -> [i64; 3] {
     [0, 1, 2].map(|third| ((2 * (third * partitions + partition) + 1) * 16_384 / (6 * partitions)) as i64)
 }

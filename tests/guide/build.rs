@@ -19,6 +19,9 @@ fn main() {
             "docs/library.md",
             "docs/reference/cooperating.md",
             "docs/reference/library-details.md",
+            "examples/queue_worker/worker.rs",
+            "examples/shutdown/actix.rs",
+            "examples/shutdown/streams.rs",
             "src/client/request/one.rs",
             "src/client/shutdown.rs",
             "src/schedule/calendar.rs",
@@ -48,7 +51,6 @@ fn main() {
                 "self.fill().await",
             ),
             ("async fn cached", "pub(crate) async fn cached"),
-            ("async fn worker", "pub(crate) async fn worker"),
             (
                 "tokio::time::sleep(Duration::from_secs(1)).await; // do the job",
                 "crate::jobs::do_job(job).await?; //",
@@ -116,12 +118,9 @@ fn main() {
             ("fn is_leader", "pub(super) fn is_leader"),
         ],
     );
-    // The daily loop with the blocking work in the place of its own, as the page says.
-    let daily = block_with("docs/library.md", "async fn report_daily");
-    let (daily_loop, _) = daily.split_once("async fn report(").unwrap();
     write(
         "nightly",
-        daily_loop.to_owned() + &blocks("docs/reference/once.md", "ignore").concat(),
+        example_code("daily"),
         &[
             ("eprintln!", "println!"),
             // Only a request to stop ends the steps.

@@ -1,4 +1,4 @@
-//! The worker of `docs/reference/library-details.md` under faults, on the mock and the paused clock.
+//! The worker of `examples/queue_worker/` under faults, on the mock and the paused clock.
 
 use std::cell::RefCell;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Calls the functions of `docs/library.md`, of its reference pages, and of the rustdoc that it refers to. A
-//! function that no test calls is dead code, which `make lint` rejects.
+//! Calls the functions of `docs/library.md`, of its reference pages, and of the examples and the rustdoc that
+//! those refer to. A function that no test calls is dead code, which `make lint` rejects.
 
 include!(concat!(env!("OUT_DIR"), "/library.rs"));
 

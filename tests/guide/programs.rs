@@ -282,15 +282,12 @@ fn the_service_finishes_its_charge_after_a_signal() {
 }
 
 #[test]
-fn the_guide_shows_the_whole_main_of_the_example_service() {
+fn the_guide_shows_the_shutdown_of_the_example_service() {
     let example = include_str!("../../examples/service.rs");
-    let item = |start: &str, end: &str| {
-        let (_, rest) = example.split_once(start).unwrap();
-        format!("{start}{}{end}", rest.split_once(end).unwrap().0)
-    };
-    let timeout = item("/// Longer than a whole call", ";\n");
-    let main = item("#[tokio::main]", "\n}\n");
-    let block = format!("```rust,ignore\n{timeout}\n{main}```");
+    let (_, rest) = example.split_once("info!(\"shutting down").unwrap();
+    let lines = rest.lines().skip(1).take_while(|line| *line != "    Ok(())");
+    let lines = Vec::from_iter(lines.map(|line| line.strip_prefix("    ").unwrap()));
+    let block = format!("```rust,ignore\n{}\n```", lines.join("\n"));
     assert!(include_str!("../../docs/library.md").contains(&block));
 }
 

@@ -1,4 +1,4 @@
-//! Fills a node as a long life would, in the formats of docs/reference/formats.md.
+//! Fills a node as a long life would, in the formats of docs/design/encodings.md.
 
 use quorlock::testbed::TestNode;
 

@@ -40,6 +40,9 @@ impl<R> LockRequest<R> {
     /// [outer timeout](crate::docs::reference::library_details#under-an-outer-timeout). If nodes hang, an
     /// attempt in flight can outlast the limit by a request timeout, and the release can add another.
     ///
+    /// Such a limit does not help callers whose normal wait is longer, for example behind workers that have no timeout. Those
+    /// callers need a longer timeout, shorter holds or fewer calls.
+    ///
     /// With a longer limit, the timeout keeps cancelling the waiting calls of an overloaded lock. If they use
     /// `run`, the client then warns, and passes over the calls that have too little time left, which helps
     /// [under some conditions](crate::docs::design::overload#cancelled-callers). Callers that take a `Lease`

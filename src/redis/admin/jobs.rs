@@ -1,4 +1,4 @@
-//! Stores, reads and deletes the records of scheduled jobs on one node. `docs/reference/formats.md` has their
+//! Stores, reads and deletes the records of scheduled jobs on one node. `docs/design/encodings.md` has their
 //! format.
 
 use std::num::NonZeroU8;

@@ -1,4 +1,4 @@
-//! Reads the queues of locks on one node (H4). `docs/reference/formats.md` has their format.
+//! Reads the queues of locks on one node (H4). `docs/design/encodings.md` has their format.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,4 +1,5 @@
-//! Encodes and decodes the pub/sub messages that the lock script publishes, and names their channels. `docs/reference/formats.md` has the format.
+//! Encodes and decodes the pub/sub messages that the lock script publishes, and names their channels.
+//! `docs/design/encodings.md` has the format.
 
 use std::fmt::Write;
 use std::time::Duration;

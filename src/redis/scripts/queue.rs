@@ -1,4 +1,5 @@
-//! Encodes the part of a request that `queue.lua` reads, and decodes that script's places and wake-ups. `docs/reference/formats.md` has the formats.
+//! Encodes the part of a request that `queue.lua` reads, and decodes that script's places and wake-ups.
+//! `docs/design/encodings.md` has the formats.
 
 use std::fmt::Write;
 use std::time::Duration;

@@ -1,4 +1,4 @@
--- Merges the report of a run into its job's record. docs/reference/formats.md has the format of both.
+-- Merges the report of a run into its job's record. docs/design/encodings.md has the format of both.
 --
 --   KEYS   the record
 --   ARGV   the report; for how many ms the node must keep it

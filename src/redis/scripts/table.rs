@@ -1,4 +1,4 @@
-//! Locates a lock's fencing counter in a node's table of counters. `docs/reference/formats.md` has the format, and `counter.lua` uses the table.
+//! Locates a lock's fencing counter in a node's table of counters. `docs/design/encodings.md` has the format, and `counter.lua` uses the table.
 
 use crate::options::TABLE_SUFFIX;
 

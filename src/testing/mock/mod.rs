@@ -26,6 +26,9 @@
 //! [`run_once_per`](crate::LockRequest::run_once_per) go by [the mock's clock](Mock::now), so a test can sleep through days.
 //! Calls that change the node set or its [guard window](crate::docs::design::glossary) fail.
 //!
+//! The mock lacks connections and heartbeats: its nodes have no latency, are never overloaded, and cannot be replaced. Nothing
+//! rescues its leases from a blocked runtime.
+//!
 //! The mock runs the same Lua as Redis, so it conflicts with mlua's features for versions other than `lua51`.
 
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use super::group::{execute, wait_until, wait_until_replicating};
 use super::node::TestNode;
 
 const HASH_SLOTS: usize = 16_384;
-/// The hash tags of the three hash slots that act as the voting nodes in a Redis Cluster by default. See `docs/reference/formats.md`.
+/// The hash tags of the three hash slots that act as the voting nodes in a Redis Cluster by default. See `docs/design/encodings.md`.
 const TAGS: [&str; 3] = ["{21418}", "{8209}", "{16418}"];
 
 /// Assigns equal ranges of hash slots to the first `shards` servers, makes the others their replicas, and

@@ -292,7 +292,7 @@ impl Slot {
 /// production.
 ///
 /// On a cluster, `prefix` ends with a slot's hash tag. `epoch_suffix` is the `/EPOCH` of a Sentinel group, and
-/// empty otherwise. `docs/reference/formats.md` describes the format.
+/// empty otherwise. `docs/design/encodings.md` describes the format.
 pub(super) async fn write_incarnation_record(
     spec: &Spec,
     prefix: &str,

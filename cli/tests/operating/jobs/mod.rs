@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::support::{AWAIT_ALL_NODES, Running, ends, eventually, finish, json, on_all, text, with};
 
-/// The places of some fields of a record, as `docs/reference/formats.md` has them.
+/// The places of some fields of a record, as `docs/design/encodings.md` has them.
 const TIMES: [usize; 5] = [1, 2, 4, 6, 10];
 const ORDER: usize = 3;
 const HOST: usize = 13;

@@ -2,7 +2,7 @@
 -- refuse INFO in a script. The client does that (A10).
 --
 -- The *stamp* is the last argument of a call. It says what the client expects of the node's incarnation record
--- (docs/reference/formats.md):
+-- (docs/design/encodings.md):
 --   1. The beginning of the record: "1 ", and the incarnation in 32 hexadecimal digits.
 --   2. The suffix of this database's channels.
 --   3. If the call has a view, which is a version of the node list: a space, the view's ID, and the origin, which identifies the node set.

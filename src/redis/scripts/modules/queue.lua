@@ -1,4 +1,4 @@
--- The format of a lock's queue of waiters (docs/reference/formats.md), and its order.
+-- The format of a lock's queue of waiters (docs/design/encodings.md), and its order.
 --
 -- In Lua, a queue keeps its `turns` and `entries` as text, so that no operation decodes more than a few. Entries have a fixed width, and
 -- are sorted by arrival. An entry's index is the number of older entries.

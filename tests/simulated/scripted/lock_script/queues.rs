@@ -1,4 +1,4 @@
-//! The queue's rules, with requests and stored values as `request.lua` and `docs/reference/formats.md` spell them.
+//! The queue's rules, with requests and stored values as `request.lua` and `docs/design/encodings.md` spell them.
 
 use super::*;
 use crate::node_model::Runner;
