@@ -45,13 +45,15 @@ pub enum AttachError {
     /// The lock's name or TTL is invalid for this client. Nothing was sent.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// No quorum of nodes confirmed that the lease still holds the lock. The call can be retried until the TTL has
+    /// No quorum of nodes confirmed in time that the lease still holds the lock. The call can be retried until the TTL has
     /// passed. After a crash, the [restart guard](crate::docs::design::glossary) may last longer than the lock: the message then says so.
     #[error(
         "{}no quorum confirmed that the lock is still held ({}): {}",
         .votes.causes(), .votes.counts(),
         if .votes.guard_outlasts_lock() {
             "the lock will be gone when the restart guard ends, so stop the work, and acquire the lock again"
+        } else if .votes.yes() >= .votes.quorum() {
+            "the answers came too late, as after a stall of this process, so try again"
         } else {
             "try again until its TTL is over"
         }
