@@ -188,10 +188,16 @@ fn node_item(line: &Line, findings: &[Finding]) -> String {
     let write = line
         .write
         .map(|time| format!(" <small>a write takes {}</small>", tenths(time)));
+    let is_stated = |text: &str| {
+        let mut own = findings
+            .iter()
+            .filter(|finding| finding.node.as_deref() == Some(&line.node));
+        own.any(|finding| finding.to_string() == text)
+    };
     let warnings: String = line
         .warnings
         .iter()
-        .filter(|warning| findings.iter().all(|finding| finding.to_string() != warning.text))
+        .filter(|warning| !is_stated(&warning.text))
         .map(|warning| format!("<br><small>{}</small>", escape_html(&warning.text)))
         .collect();
     format!(
