@@ -6,6 +6,7 @@
 use tokio_util::bytes::BytesMut;
 
 use super::judge::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, TABLE_KEY};
+use crate::error::missing_rule;
 use crate::node::{Fault, Permission};
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::scripts::table::table_key;
@@ -104,7 +105,7 @@ fn right_denied_by(reply: &Value, right: &str, prefix: &str) -> Option<String> {
     match needs {
         // The server checks the command before the database, so the user has this permission.
         Permission::Database => None,
-        Permission::Keys | Permission::Channels => fault::missing_rule(&denial, prefix),
+        Permission::Keys | Permission::Channels => missing_rule(&denial, prefix),
         // Redis 6.2 names the whole command, where one subcommand is enough.
         Permission::Rules(_) | Permission::Unnamed => Some(right.to_owned()),
     }

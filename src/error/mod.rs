@@ -7,10 +7,12 @@
 //! * `lease.rs`: extending, attaching, losing and releasing a lease.
 //! * `run.rs`: running work under a lock.
 //! * `wait.rs`: waiting for a release.
+//! * `permission.rs`: the ACL rule that cures a permission error.
 
 mod acquire;
 mod connect;
 mod lease;
+mod permission;
 mod run;
 mod wait;
 
@@ -18,5 +20,6 @@ pub use acquire::AcquireError;
 pub use connect::ConnectError;
 pub use lease::{AttachError, ExtendError, LossReason, Lost, ReleaseOutcome};
 pub(crate) use lease::{Progress, Stall};
+pub(crate) use permission::missing_rule;
 pub use run::{PeriodError, RunError};
 pub use wait::WaitError;

@@ -7,13 +7,13 @@ use super::facts::{NodeFacts, RoaringBitmaps, ServerFacts};
 use super::faults::{self, DISK_ADVICE, MEMORY_ADVICE};
 use super::foreign_keys;
 use super::rights::{self, MissingRight, Purpose, SELECT};
+use crate::error::missing_rule;
 use crate::node::Fault;
 use crate::protocol::fencing::MAX_CELL_LEAD;
 use crate::protocol::ttl::ttl_for_round_trip;
 use crate::redis::connection::probe::finding::{Finding, Severity, counted};
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::settings;
-use crate::redis::wire::fault::missing_rule;
 
 /// Warn when this percentage of `maxmemory` or `maxclients` is in use.
 const NEARLY_FULL_PERCENT: u64 = 90;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::inspector::Inspector;
+use crate::error::missing_rule;
 use crate::node::job_record::{JobRecord, RunEnd, StoredJob};
 use crate::node::votes::Votes;
 use crate::node::{Fault, KeyState, KeyValue};
 use crate::protocol::quorum::quorum;
-use crate::redis::wire::fault::missing_rule;
 use crate::schedule::occurrence::{Occurrence, Progress};
 use crate::schedule::period::{self, DoneMark, Period};
 use crate::schedule::recurrence::Recurrence;

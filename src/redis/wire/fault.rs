@@ -9,25 +9,12 @@ use std::time::Duration;
 
 use super::socket_error;
 use crate::node::{Fault, Permission, Unfit};
-use crate::options::literal;
 use crate::protocol::node::fault::reason::{Cause, SocketFailure};
 
 /// An unclassified error reply is truncated to this many characters.
 const MAX_MESSAGE_CHARS: usize = 200;
 /// quorlock's own scripts raise this error code, followed by a space and the key that they cannot parse.
 pub(crate) const FORMAT_ERROR: &str = "FORMAT";
-
-/// Returns the ACL rule that a permission error asks for, with `prefix` in a rule for keys or channels.
-pub(crate) fn missing_rule(fault: &Fault, prefix: &str) -> Option<String> {
-    let Fault::NoPermission { needs } = fault else {
-        return None;
-    };
-    Some(match needs {
-        Permission::Keys => format!("~{}*", literal(prefix)),
-        Permission::Channels => format!("&{}*", literal(prefix)),
-        other => other.to_string(),
-    })
-}
 
 /// Reads from a permission error what the user lacks. In a script, Redis before 7.2 does not name the command.
 fn of_denial(message: &str) -> Fault {
@@ -356,6 +343,7 @@ pub(crate) fn short(message: &str) -> Arc<str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::missing_rule;
 
     /// An X.509 version 1 certificate is detected only while rustls uses the same version of webpki as this crate.
     #[cfg(feature = "_tls")]

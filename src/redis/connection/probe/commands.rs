@@ -3,9 +3,10 @@
 //! A server that cannot renew or release a lock must be refused before the work starts. And an error from a script may not name the
 //! command that has failed.
 
+use crate::error::missing_rule;
 use crate::node::{Fault, Unfit};
 use crate::options::{PROBE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
-use crate::redis::wire::fault::{self, ErrKind};
+use crate::redis::wire::fault::ErrKind;
 
 /// A command's name and arguments.
 pub(crate) type Trial = (&'static str, Vec<String>);
@@ -50,7 +51,7 @@ pub(crate) fn missing_rules(
             }
             // No rule for commands or keys helps, and the incarnation script fails with the same fault.
             _ if failure.is_database_denied() => {}
-            _ => rules.extend(fault::missing_rule(&failure, prefix)),
+            _ => rules.extend(missing_rule(&failure, prefix)),
         }
     }
     rules.sort();

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::listeners::{Listeners, Order, Subscription};
 use super::subscriber::{Subscriber, Subscribers};
+use crate::error::missing_rule;
 use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::{
@@ -30,7 +31,7 @@ use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
-use crate::redis::wire::fault::{missing_rule, within};
+use crate::redis::wire::fault::within;
 use crate::redis::wire::stage::Progress;
 use crate::redis::wire::transport::Messages;
 use crate::sys::log;
