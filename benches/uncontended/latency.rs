@@ -5,6 +5,7 @@
 //! * In zones and regions, the client is at the first site, beside two masters. A quorum is 4 or 20 ms away,
 //!   and the farthest master 4 or 40 ms. The timer adds 2 to 3 ms to each of those round trips.
 //! * The masters of the row with fsync share the disk of the temporary directory.
+//! * The hung node has got `SIGSTOP`. rslock waits for every node, for up to 500 ms, and quorlock only for a quorum.
 //! * The percentiles are those of all rounds' calls together. A contender makes around a hundred calls across
 //!   regions, and rslock four beside a hung node.
 

@@ -1,4 +1,5 @@
 //! `quorlock members`: shows which node lists are in use, and by which clients.
+//! A client that has just ended can still be listed.
 //!
 //! Each client registers its node list on the nodes. Two different lists are dangerous, because each could form its own
 //! quorum for the same lock.

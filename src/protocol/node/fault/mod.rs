@@ -126,6 +126,8 @@ pub enum Fault {
     },
     /// This node has not confirmed the client's [registration](crate::docs::design::glossary) yet, or not recently enough, so its vote
     /// does not count. Nothing was sent, or only a request that needs no vote.
+    ///
+    /// That is normal on a new connection. If it persists, check the client's load and the network.
     #[error(
         "this client's list of nodes is not registered there yet, so the node's vote does not count until the next \
          heartbeat succeeds (for safety, a node must answer within half a heartbeat period, which is 2.5 s at most, \
@@ -151,7 +153,7 @@ pub enum Fault {
     #[error("the request reached the node too late (after its deadline), and was not executed")]
     TooLate,
     /// The key is left over from an earlier attempt or lease of this client. The client has sent the node another
-    /// request to delete it.
+    /// request to delete it. If that fails too, the key expires after its TTL.
     #[error(
         "still holds what an earlier attempt or lease of this client has left there; the client is deleting that key \
          again"
