@@ -5,6 +5,8 @@
 //! every minute. So a replica gets its shards within a minute of its start. While it is down, they pause
 //! briefly every minute, and one stand-in may lead them all.
 //!
+//! A preferred replica whose work hangs keeps its shard. So give each step a timeout, and set `max_stall`.
+//!
 //! The arguments are this replica's number, from 0, and the number of replicas, as in a StatefulSet.
 //!
 //! ```text
@@ -23,8 +25,8 @@ use tokio::time::{sleep, timeout};
 
 const SHARDS: u32 = 6;
 const STAND_IN_TERM: Duration = Duration::from_mins(1);
-/// Longer than any stand-in waits for its turn.
-const HEAD_START: Duration = Duration::from_hours(24);
+/// The longest allowed, because a stand-in that has waited for longer than this goes first.
+const HEAD_START: Duration = Duration::from_hours(365 * 24);
 /// Lets a waiting candidate go first after a resignation.
 const PAUSE: Duration = Duration::from_millis(200);
 
