@@ -190,7 +190,8 @@ groups:
           runbook: >-
             `quorlock show NAME` names the host, whose log has the job's output. If the work is safe to repeat, run the job's own
             line, with its --once-per: that success ends this alert. In a later period, the rerun uses that period up, so free it
-            with `quorlock break --mark PERIOD NAME`. If the job is retired, run `quorlock jobs --forget NAME`.
+            with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
+            If the job is retired, run `quorlock jobs --forget NAME`.
       # A job that has never succeeded counts from its first start. The exporter of 0.5.0 serves only the period.
       - alert: QuorlockJobOverdue
         expr: >-
@@ -206,7 +207,8 @@ groups:
           runbook: >-
             `quorlock show NAME` says what became of its last run. If the work is safe to repeat, run the job's own line, with its
             --once-per: that success ends this alert. If the current period's own run is still to come, free that period afterwards
-            with `quorlock break --mark PERIOD NAME`. Give a job with pauses --overdue-after. If the job is retired, run
+            with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
+            Give a job with pauses --overdue-after. If the job is retired, run
             `quorlock jobs --forget NAME`.
       - alert: QuorlockLockNeverEnds
         expr: quorlock_exporter_leaked_locks{kind=~"no_expiry|wrong_type"} > 0

@@ -426,7 +426,8 @@ tests:
               runbook: >-
                 `quorlock show NAME` says what became of its last run. If the work is safe to repeat, run the job's own line, with its
                 --once-per: that success ends this alert. If the current period's own run is still to come, free that period afterwards
-                with `quorlock break --mark PERIOD NAME`. Give a job with pauses --overdue-after. If the job is retired, run
+                with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
+                Give a job with pauses --overdue-after. If the job is retired, run
                 `quorlock jobs --forget NAME`.
       - {eval_time: 250m, alertname: QuorlockJobOverdue}
     promql_expr_test:
@@ -486,7 +487,8 @@ tests:
               runbook: >-
                 `quorlock show NAME` names the host, whose log has the job's output. If the work is safe to repeat, run the job's own
                 line, with its --once-per: that success ends this alert. In a later period, the rerun uses that period up, so free it
-                with `quorlock break --mark PERIOD NAME`. If the job is retired, run `quorlock jobs --forget NAME`.
+                with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
+                If the job is retired, run `quorlock jobs --forget NAME`.
       - {eval_time: 67m, alertname: QuorlockJobFailed}
 
   - interval: 1m
