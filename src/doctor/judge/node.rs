@@ -266,7 +266,7 @@ fn connections(info: &Info) -> Option<Finding> {
     is_nearly_full(open, limit).then(|| {
         let seen =
             format!("{open} of {limit} connections are open (maxclients): further clients are refused");
-        let advice = "raise maxclients: each process needs three connections";
+        let advice = "raise maxclients: each process needs three connections, or four with --acknowledged-by";
         Finding::warning("connections_nearly_full", seen, advice)
     })
 }
