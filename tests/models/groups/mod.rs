@@ -37,26 +37,26 @@ fn weaker_rules_for_entries_give_two_holders() {
         // The newest entry sets the key's expiry.
         (
             readers,
-            "latest = math.max(latest, expires + 0)",
-            "latest = expires + 0",
+            "if expiries[index] > latest then latest = expiries[index] end",
+            "latest = tonumber(group.value:match('%d+$'))",
         ),
         // A release deletes the whole key.
         (
             readers,
-            "groups.write(request.key, rest)",
-            "groups.write(request.key, '')",
+            "groups.remove_entry(group, request.token)",
+            "groups.remove_entry(group, request.token); group = groups.empty()",
         ),
         // A renewal lengthens nothing.
         (
             readers,
-            "groups.with_expiry(group, request.token, choose, call.millis() + wanted)",
-            "group",
+            "groups.set_expiry(group, request.token, choose, call.millis() + wanted)",
+            "",
         ),
         // A reader or a reservation replaces a writer.
         (
             [WRITER, "r", "w"],
-            "group = groups.read(holder) end",
-            "group = groups.read(holder) or '' end",
+            "group = groups.read(key, holder) else",
+            "group = groups.read(key, holder) or groups.empty() else",
         ),
         // Each node counts the permits, and does not tell them apart.
         (
