@@ -52,7 +52,7 @@ pub enum AttachError {
         .votes.causes(), .votes.counts(),
         if .votes.guard_outlasts_lock() {
             "the lock will be gone when the restart guard ends, so stop the work, and acquire the lock again"
-        } else if .votes.yes() >= .votes.quorum() {
+        } else if .votes.are_confirming() {
             "the answers came too late, as after a stall of this process, so try again"
         } else {
             "try again until its TTL is over"

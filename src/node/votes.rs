@@ -195,6 +195,12 @@ impl Votes {
         tally.responsive() == Some(true)
     }
 
+    /// Returns whether a quorum has said yes. While the node set is changing, that takes a quorum of each list.
+    pub(crate) fn are_confirming(&self) -> bool {
+        let has_said_yes = |node: usize| self.votes[node].vote() == Some(Vote::Yes);
+        self.details.lists.have_quorum(has_said_yes)
+    }
+
     /// Returns whether so many nodes have failed that no quorum is left. A node that is only excluded for a while, for example
     /// after a restart, does not count as failed (R2).
     pub(crate) fn out_of_reach(&self) -> bool {
@@ -467,6 +473,19 @@ mod tests {
             })),
         };
         Votes::new(remaining.iter().enumerate().map(vote).collect())
+    }
+
+    #[test]
+    fn a_quorum_of_only_the_old_list_does_not_confirm() {
+        for (granting, is_confirmed) in [(3, false), (5, true)] {
+            let vote = |number: usize| NodeVote {
+                node: format!("n{number}").into(),
+                answer: (number < granting).then_some(Ok(Reply::Granted { counter: None })),
+            };
+            let votes = Votes::of_lists((0..6).map(vote).collect(), Lists::joint(6, 3, 3));
+            assert!(votes.yes() >= votes.quorum());
+            assert_eq!(votes.are_confirming(), is_confirmed);
+        }
     }
 
     #[test]
