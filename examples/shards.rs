@@ -7,10 +7,18 @@
 //!
 //! A preferred replica whose work hangs keeps its shard. So give each step a timeout, and set `max_stall`.
 //!
-//! The arguments are this replica's number, from 0, and the number of replicas, as in a StatefulSet.
+//! The arguments are this replica's number, from 0, and the number of replicas, as in a StatefulSet. To try
+//! it, start a testbed, which prints an `export` line and keeps running:
 //!
 //! ```text
-//! cargo run -p quorlock-cli -- testbed -- cargo run --example shards -- 0 3
+//! cargo run -p quorlock-cli -- testbed --export
+//! ```
+//!
+//! Paste that line into three other terminals, so that all replicas use the same servers. Then start the
+//! replicas 0, 1 and 2, one in each terminal:
+//!
+//! ```text
+//! cargo run --example shards -- 0 3
 //! ```
 
 #[path = "shared/signals.rs"]
@@ -20,8 +28,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
-use quorlock::{AcquireError, Leadership, Redlock};
+use quorlock::{AcquireError, Leadership, Redlock, RedlockBuilder};
 use tokio::time::{sleep, timeout};
+use tracing::info;
 
 const SHARDS: u32 = 6;
 const STAND_IN_TERM: Duration = Duration::from_mins(1);
@@ -32,6 +41,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    // `lead` returns no error for a restart guard, an outage or a lost term. Only the log reports them.
+    tracing_subscriber::fmt().init();
     let argument = |position| {
         std::env::args()
             .nth(position)
@@ -42,12 +53,14 @@ async fn main() -> anyhow::Result<()> {
         replica < replicas,
         "the replica's number must be below {replicas}"
     );
-    let redlock = Redlock::connect_from_env().await?;
+    let redlock = RedlockBuilder::from_env().connect_lazy()?; // starts even while Redis is down
     let stop = signals::stop_signal()?;
     let drain = async {
         stop.await;
+        info!("shutting down");
         anyhow::Ok(redlock.drain(Duration::from_secs(5)).await?)
     };
+    info!("campaigning for {SHARDS} shards as replica {replica} of {replicas}");
     tokio::try_join!(lead_shards(&redlock, replica, replicas), drain)?;
     Ok(())
 }
@@ -67,7 +80,10 @@ async fn lead_shards(redlock: &Redlock, replica: u32, replicas: u32) -> anyhow::
                 .lead(|leadership| timeout(longest_term, serve(shard, leadership)))
                 .await
             {
-                Ok(_) => sleep(PAUSE).await,
+                Ok(_) => {
+                    info!("resigned from shard {shard}");
+                    sleep(PAUSE).await;
+                }
                 Err(AcquireError::ShutDown) => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -79,7 +95,7 @@ async fn lead_shards(redlock: &Redlock, replica: u32, replicas: u32) -> anyhow::
 
 /// Stands for a shard's work, which is dropped at any await when its term ends.
 async fn serve(shard: u32, leadership: Leadership) {
-    println!("leading shard {shard} in term {}", leadership.term());
+    info!("leading shard {shard} in term {}", leadership.term());
     leadership.cancellation_token().cancelled().await;
 }
 

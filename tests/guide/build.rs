@@ -195,6 +195,17 @@ fn main() {
     let example_service = example_code("service");
     let (without_tests, _) = example_service.split_once("\n/// `cargo test").unwrap();
     write("service", without_tests.to_owned(), &service);
+    let example_shards = example_code("shards");
+    let (without_tests, _) = example_shards.split_once("\n#[cfg(test)]").unwrap();
+    let signals = format!("mod signals {{\n{}}}", example_code("shared/signals"));
+    let shards = [
+        ("#[path = \"shared/signals.rs\"]\nmod signals;", &*signals),
+        (
+            "std::env::args()",
+            r#"["shards", "0", "1"].map(String::from).into_iter()"#,
+        ),
+    ];
+    write("shards", without_tests.to_owned(), &shards);
     let blocking = [(PRINTS_TOKEN, "|_| super::blocking_work().unwrap()")];
     programs(
         "docs/library.md",

@@ -5,7 +5,7 @@ use std::{env, thread};
 
 use common::{PATIENCE, eventually, tell};
 use futures_util::future::join_all;
-use quorlock::testbed::{TestNode, Testbed};
+use quorlock::testbed::{Data, TestNode, Testbed};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
@@ -27,6 +27,7 @@ const RUSTDOC: Sample = ("rustdoc", 5, "quorlock:invoice:42");
 const BLOCKING: Sample = ("blocking", 5, "quorlock:nightly");
 const SERVICE: Sample = ("service", 5, "quorlock:invoice:7");
 const NIGHTLY: Sample = ("nightly", 5, "quorlock:report");
+const SHARDS: Sample = ("shards", 1, "quorlock:shard:0");
 const ON_ONE_SERVER: [Sample; 3] = [
     ("first_lock", 1, "quorlock:invoice:42"),
     ("saves_work", 1, "quorlock:refresh-prices"),
@@ -56,9 +57,7 @@ struct Program {
 }
 
 impl Program {
-    /// Returns once the work has begun, and all nodes have its key.
-    async fn start((name, nodes, key): Sample) -> Program {
-        let testbed = Testbed::start(nodes).await.unwrap();
+    fn spawn((name, _, key): Sample, testbed: Testbed, variables: &[(&str, &str)]) -> Program {
         let temporary_files = tempfile::tempdir().unwrap();
         let mut child = Command::new(env::current_exe().unwrap())
             // A test's thread has the name of the test.
@@ -67,6 +66,7 @@ impl Program {
             .env(PROGRAM_VARIABLE, name)
             .env("TMPDIR", temporary_files.path())
             .env("QUORLOCK_NODES", testbed.urls().join(","))
+            .envs(variables.iter().copied())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -74,7 +74,7 @@ impl Program {
             .spawn()
             .unwrap();
         let output = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut program = Program {
+        Program {
             name,
             key,
             child,
@@ -82,7 +82,12 @@ impl Program {
             request: None,
             testbed,
             _temporary_files: temporary_files,
-        };
+        }
+    }
+
+    /// Returns once the work has begun, and all nodes have its key.
+    async fn start(sample @ (name, nodes, _): Sample) -> Program {
+        let mut program = Program::spawn(sample, Testbed::start(nodes).await.unwrap(), &[]);
         if name == SERVICE.0 {
             let mut request = TcpStream::connect(program.said("listening on ").await)
                 .await
@@ -278,6 +283,33 @@ fn the_service_finishes_its_charge_after_a_signal() {
         service.let_work("finish").await;
         assert!(service.reply().await.starts_with("HTTP/1.1 200"));
         service.end().await.unwrap();
+    });
+}
+
+#[test]
+fn the_shards_start_in_an_outage_and_report_a_guard_and_a_lost_term() {
+    if let Ok(name) = env::var(PROGRAM_VARIABLE) {
+        return samples::run(&name);
+    }
+    Runtime::new().unwrap().block_on(async {
+        let testbed = Testbed::start(1).await.unwrap();
+        testbed.nodes()[0].kill().await.unwrap();
+        let mut program = Program::spawn(SHARDS, testbed, &[("QUORLOCK_GUARD_WINDOW", "6s")]);
+        program.said("still trying in the background").await;
+
+        program.testbed.nodes()[0].restart(Data::Wipe).await.unwrap();
+        program.said("restart guard").await;
+        program.said("leading shard").await;
+
+        program.testbed.nodes()[0].kill().await.unwrap();
+        program.said("lease lost").await;
+        program.testbed.nodes()[0].restart(Data::Wipe).await.unwrap();
+        program.said("leading shard").await;
+
+        program.terminate();
+        program.said("resigned from shard").await;
+        program.end().await.unwrap();
+        assert_eq!(program.keys(program.testbed.nodes()).await, 0);
     });
 }
 

@@ -30,6 +30,7 @@ programs![
     first_lock,
     service,
     nightly,
+    shards,
     blocking,
     saves_work,
     protects_data
