@@ -7,3 +7,4 @@ for prefix in ('ANNOUNCE ANSWER ERROR HOLDER INBOX KIND LIMIT OP PARKED PLACE QU
   ignore[#ignore + 1] = '113/' .. prefix .. '_.*'
 end
 max_line_length = 140
+files['src/redis/scripts/inspect.lua'].max_comment_line_length = 142

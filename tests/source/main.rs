@@ -4,6 +4,7 @@ mod documents;
 mod filters;
 mod log_targets;
 mod messages;
+mod model_edits;
 mod mutants;
 mod pictures;
 mod purity;

@@ -37,7 +37,8 @@ struct Mutant {
     /// Further edits of the same fault.
     #[serde(default)]
     also: Vec<Edit>,
-    /// The suites that must notice the fault, tried in this order until one fails. `unit` stands for the tests in `src/`.
+    /// The suites that must notice the fault, tried in this order until one fails. `unit` stands for the tests in `src/`,
+    /// and `cli` for those in `cli/tests/`.
     /// `SUITE:FILTER` runs only the tests with the filter in their name.
     suites: Vec<String>,
 }
@@ -159,7 +160,7 @@ impl Edit {
 fn suite_exists(suite: &str) -> bool {
     let suite = suite.split(':').next().unwrap();
     let paths = ["", "simulated/", "servers/"].map(|binary| format!("tests/{binary}{suite}"));
-    suite == "unit" || paths.iter().any(|path| root().join(path).exists())
+    ["unit", "cli"].contains(&suite) || paths.iter().any(|path| root().join(path).exists())
 }
 
 /// Returns the ranges of `text` that match `words`, ignoring differences in white space. Empty `words` match nowhere.
