@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::ConfigError;
+use super::guard_window::DEFAULT_GUARD_WINDOW;
 use super::limits::{
     MAX_HEAD_START, MAX_NOTE_BYTES, MAX_RETENTION, MAX_TTL, MIN_RETENTION, MIN_TTL, RETENTION_IN_TTLS,
 };
@@ -16,10 +17,7 @@ use crate::protocol::validity::{Drift, default_request_timeout, validity};
 use crate::sys::metrics::Label;
 
 const DEFAULT_RETENTION: Duration = Duration::from_hours(24);
-const DEFAULT_TTL: Duration = Duration::from_secs(30);
-/// The default guard window: the longest TTL that clients may use. A node that may have lost locks grants none for at least this long
-/// (M2).
-pub(crate) const DEFAULT_GUARD_WINDOW: Duration = DEFAULT_TTL;
+const DEFAULT_TTL: Duration = DEFAULT_GUARD_WINDOW;
 
 /// How long an acquire keeps trying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use quorlock::cli::command_to_store_window;
 use quorlock::cli::{self, BuilderExt, InspectionExt, RedlockExt};
 use quorlock::node::KeyValue;
 use quorlock::{
@@ -94,7 +95,10 @@ async fn check_window(redlock: &Redlock, arguments: &Acquire) -> Result<(), Fail
     let (whose, raise) = match redlock.guard_window() {
         Some(_) => (
             "the set's",
-            format!(". To keep this prefix instead, also run `quorlock window {ttl}` for it"),
+            format!(
+                ". To keep this prefix instead, give its clients that window, and run `{}` for it",
+                command_to_store_window(times.ttl)
+            ),
         ),
         None => ("the", String::new()),
     };

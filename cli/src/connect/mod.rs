@@ -10,6 +10,7 @@
 //! | `locking.rs` | applies the options for acquiring a lock |
 //! | `late_nodes.rs` | waits for the nodes that are still connecting |
 //! | `guard.rs` | warnings and advice about the restart guard |
+//! | `own_window.rs` | whether the caller has a long guard window as its own setting |
 
 pub(crate) mod credentials;
 pub(crate) mod guard;
@@ -17,5 +18,6 @@ pub(crate) mod hints;
 pub(crate) mod late_nodes;
 pub(crate) mod locking;
 pub(crate) mod nodes;
+pub(crate) mod own_window;
 pub(crate) mod password_files;
 pub(crate) mod shell;

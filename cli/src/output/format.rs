@@ -3,6 +3,7 @@
 use std::fmt::{Display, Write as _};
 use std::time::{Duration, Instant, SystemTime};
 
+pub(crate) use quorlock::cli::typed::one_word;
 use serde_json::Value;
 
 /// The version of the JSON schemas in `docs/schema`. Increase it when a field is removed or renamed, or
@@ -75,11 +76,6 @@ pub(crate) fn at(instant: Instant) -> String {
 pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
     let plural = if count == N::from(1) { "" } else { "s" };
     format!("{count} {noun}{plural}")
-}
-
-/// Formats a duration without spaces, so that a shell takes it as one word.
-pub(crate) fn one_word(duration: Duration) -> String {
-    humantime::format_duration(duration).to_string().replace(' ', "")
 }
 
 /// Formats a job's period as one word, in whole days if possible, and otherwise in hours and smaller units.

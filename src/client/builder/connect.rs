@@ -267,6 +267,7 @@ impl RedlockBuilder {
                 eviction_advice: self.eviction_advice,
                 participation: self.participation,
             },
+            has_warned_of_own_window: Arc::default(),
             client: self.client(),
         };
         Ok((books, settings))

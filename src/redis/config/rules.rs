@@ -74,6 +74,11 @@ impl Rules {
         self.is_guarded.then(|| self.window(stored))
     }
 
+    /// Returns whether this client has the guard on, but depends on the nodes to keep their window (M8).
+    pub(crate) fn lacks(&self, stored_window: Duration) -> bool {
+        self.is_guarded && self.window < stored_window
+    }
+
     /// Returns whether this client has a registration of its own, which it can delete at shutdown, instead of sharing a
     /// registration with other clients.
     pub(crate) fn registers_alone(&self, stored: Option<Window>) -> bool {

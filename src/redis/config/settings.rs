@@ -1,6 +1,7 @@
 //! The connection settings that all nodes of a client share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::rules::Rules;
@@ -25,5 +26,8 @@ pub(crate) struct Settings {
     /// Carries the connections for locks and for subscriptions (T15). `None` means quorlock's own.
     pub(crate) carrier: Option<&'static dyn Carrier>,
     pub(crate) rules: Rules,
+    /// Whether the client has warned that it lacks the stored guard window. The heartbeats of all partitions
+    /// share this flag, so that the client warns once.
+    pub(crate) has_warned_of_own_window: Arc<AtomicBool>,
     pub(crate) client: LocalClient,
 }

@@ -72,6 +72,7 @@ pub(super) struct Heartbeat {
     schedule_origin: Option<Instant>,
     /// Whether this client has itself changed the stored guard window, so that it need not warn about the change.
     has_stored_window: AtomicBool,
+    has_warned_of_own_window: Arc<AtomicBool>,
     /// Whether a node has been seen past its restart guard, or with a sign of earlier use.
     pub(super) was_used: AtomicBool,
     /// Whether a quorum has answered a heartbeat.
@@ -116,6 +117,7 @@ impl Heartbeat {
             closed,
             schedule_origin,
             has_stored_window: AtomicBool::new(false),
+            has_warned_of_own_window: settings.has_warned_of_own_window.clone(),
             was_used: AtomicBool::new(false),
             has_beaten: AtomicBool::new(false),
             times_cut_short: AtomicU32::new(0),

@@ -5,6 +5,7 @@ mod declared_new;
 mod guard;
 mod lengthening;
 mod losses;
+mod old_window;
 mod records;
 mod repairs;
 mod retention;

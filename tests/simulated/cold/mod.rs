@@ -33,6 +33,7 @@
 //! | `first_call.rs` | a second caller, a cancellation and a drain at each await of a call that finds its lock free |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
+//! | `stored_window.rs` | all nodes lose their stored guard window while a long lease is valid |
 //! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
 //! | `subscriptions.rs` | checks whom a simulated `PUBLISH` counts, and when its message arrives |
 //! | `ledger.rs` | the log of a run, and the invariants on its leases |
@@ -82,6 +83,7 @@ mod slow_nodes;
 mod slowness;
 mod stalls;
 mod standby;
+mod stored_window;
 mod storms;
 mod subscriptions;
 mod wire;

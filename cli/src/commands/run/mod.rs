@@ -8,6 +8,7 @@ pub(crate) mod once;
 
 use std::time::Duration;
 
+use quorlock::cli::command_to_store_window;
 use quorlock::testbed::Testbed;
 use quorlock::{Lease, Occurrence, Redlock};
 
@@ -46,10 +47,11 @@ pub(crate) async fn run(arguments: Run, late_files: &LateFiles, report: &Report)
         return Err(Failure::usage(format!(
             "--min-hold {min} is longer than --ttl {}, so a crash would end the lock earlier: use --ttl {min}. If the \
              guard window is shorter, give every client of this key prefix QUORLOCK_GUARD_WINDOW={min}, and if the \
-             nodes store a window, also run `quorlock window {min}`. For a cool-down, --once-for with --remember \
+             nodes store a window, also run `{store}`. For a cool-down, --once-for with --remember \
              needs neither",
             humantime::format_duration(ttl),
             min = one_word(min_hold),
+            store = command_to_store_window(min_hold),
         )));
     }
     let scheduled = ScheduledRun::now(&arguments.once, arguments.lock.name.as_deref(), report)?;
