@@ -2,6 +2,7 @@
 //!
 //! A record is only information for operators. It never decides whether work runs.
 
+use std::cmp::max_by_key;
 use std::num::NonZeroU8;
 use std::time::{Duration, SystemTime};
 
@@ -25,7 +26,7 @@ pub struct JobRecord {
     pub host: String,
     /// The last run's `--name`. Never the default name, which contains the command.
     pub name: Option<String>,
-    /// The last run's `--overdue-after`.
+    /// The `--overdue-after` of the last run that has succeeded, or else of the last run.
     pub overdue_after: Option<Duration>,
     /// When the last run began.
     pub started: SystemTime,
@@ -68,11 +69,14 @@ impl JobRecord {
     /// Merges two nodes' copies, by the rules with which `store_job.lua` merges a report into a copy.
     pub(crate) fn merge(self, other: JobRecord) -> JobRecord {
         let first_start = self.first_start.min(other.first_start);
-        let last_success = self.last_success.max(other.last_success);
-        let newer = std::cmp::max_by_key(self, other, |record| (record.order, record.end.is_some()));
+        let recency = |record: &JobRecord| (record.order, record.end.is_some());
+        let succeeded = max_by_key(&self, &other, |record| (record.last_success, recency(record)));
+        let (last_success, overdue_after) = (succeeded.last_success, succeeded.overdue_after);
+        let newer = max_by_key(self, other, recency);
         JobRecord {
             first_start,
             last_success,
+            overdue_after,
             ..newer
         }
     }

@@ -4,7 +4,7 @@ use common::tell;
 use serde_json::json;
 
 use super::exporter::sample;
-use super::{age_record, assert_has, daily, day, first_line, job, key, listed, succeed_earlier};
+use super::{age_record, assert_has, daily, day, first_line, job, key, listed, start, succeed_earlier};
 use crate::one_node;
 use crate::operating::exporter::{exporter, get};
 use crate::support::{ends, finish, text, with};
@@ -62,6 +62,63 @@ async fn the_option_lengthens_the_records_life_until_a_run_lacks_it() {
         assert!(life.abs_diff(life_in_days * 86_400) < 600, "{options}: {life}");
         assert_eq!(job(&urls, "job").await["overdue_after_ms"], overdue_after_ms);
     }
+}
+
+/// Runs a daily job, and frees the day for the next run.
+async fn run_once_more(urls: &[String], options: &str, code: i32) {
+    let command = if code == 0 { "true" } else { "false" };
+    ends(urls, &daily(&format!("{options} job -- {command}")), code).await;
+    if code == 0 {
+        ends(urls, &format!("break --mark {} job", day(0)), 0).await;
+    }
+}
+
+async fn tolerance_in_hours(urls: &[String]) -> u64 {
+    job(urls, "job").await["overdue_after_ms"].as_u64().unwrap() / 3_600_000
+}
+
+#[tokio::test]
+async fn the_tolerance_is_that_of_the_last_success_or_else_of_the_last_run() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    for (step, options, code, hours) in [
+        ("a first failure", "--overdue-after 75h", 1, 75),
+        ("a failure without any success", "--overdue-after 27h", 1, 27),
+        ("Friday's success", "--overdue-after 75h", 0, 75),
+        ("Monday's failure", "--overdue-after 27h", 1, 75),
+        ("a failure without the option", "", 1, 75),
+        ("Monday's success", "--overdue-after 27h", 0, 27),
+        ("Friday's failure", "--overdue-after 75h", 1, 27),
+        ("a success without the option", "", 0, 48),
+        ("a failure with a new option", "--overdue-after 75h", 1, 48),
+    ] {
+        run_once_more(&urls, options, code).await;
+        assert_eq!(tolerance_in_hours(&urls).await, hours, "{step}");
+    }
+}
+
+#[tokio::test]
+async fn mondays_run_is_not_overdue_while_it_runs_but_a_hanging_job_is() {
+    for (days_ago, is_overdue) in [(3, false), (4, true)] {
+        let testbed = one_node().await;
+        let urls = testbed.urls();
+        run_once_more(&urls, "--overdue-after 75h", 0).await;
+        age_record(&testbed, "job", days_ago).await;
+        let _running = start(&testbed, "--overdue-after 27h --name west", "job", 0).await;
+        let job = job(&urls, "job").await;
+        assert_eq!(job["is_overdue"], is_overdue, "{job}");
+        assert_eq!(job["last_run"]["name"], "west");
+    }
+}
+
+#[tokio::test]
+async fn the_record_outlasts_the_tolerance_of_the_last_success() {
+    let testbed = one_node().await;
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    run_once_more(&urls, "--overdue-after 40d", 0).await;
+    run_once_more(&urls, "--overdue-after 27h", 1).await;
+    let life = tell(node, &["TTL", &key("job")]).await.as_int().unwrap();
+    assert!(life.abs_diff(75 * 86_400) < 600, "{life}");
 }
 
 #[tokio::test]

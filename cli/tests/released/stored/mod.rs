@@ -10,6 +10,7 @@ mod of_0_2_3;
 mod of_0_2_4;
 mod of_0_2_5;
 mod of_0_5_0;
+mod of_0_6_0;
 mod until_0_2_0;
 
 use std::fs;
