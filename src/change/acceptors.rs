@@ -241,7 +241,7 @@ impl Acceptors {
         })
     }
 
-    fn request_timeout(&self) -> RequestTimeout {
+    pub(super) fn request_timeout(&self) -> RequestTimeout {
         RequestTimeout {
             runtime: self.runtime.clone(),
             after: self.times.timeout,

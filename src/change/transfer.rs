@@ -91,7 +91,7 @@ pub(super) async fn transfer(
 /// new nodes and those that were removed from this set.
 ///
 /// It does not matter whether the node has lost data: a mark that has survived is still true.
-fn is_source(survey: &Survey, snapshot: &NodeSnapshot) -> bool {
+pub(super) fn is_source(survey: &Survey, snapshot: &NodeSnapshot) -> bool {
     let view = &survey.view;
     if snapshot.foreign_view(view).is_some() {
         return false;

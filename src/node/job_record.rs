@@ -56,13 +56,23 @@ pub enum RunEnd {
 
 /// What one node has under the key of a job's record.
 #[derive(Clone, Debug)]
-pub enum StoredJob {
+pub enum StoredJob<R = JobRecord> {
     /// There is no such key.
     Missing,
     /// The value has an unknown format.
     Unreadable,
     /// The node's copy of the record.
-    Record(Box<JobRecord>),
+    Record(Box<R>),
+}
+
+/// One node's record, on its way to another node.
+#[derive(Clone, Debug)]
+pub struct RecordCopy {
+    /// The stored text. Decoding and encoding it would lose the fields of later releases, and the name of a
+    /// time zone that this host does not know.
+    pub(crate) text: String,
+    /// The time until the record expires.
+    pub(crate) remaining: Duration,
 }
 
 impl JobRecord {

@@ -24,7 +24,7 @@ const MAX_JOBS_PER_REQUEST: usize = 128;
 pub struct ScheduledJob {
     /// The name of the job's lock.
     pub resource: Arc<str>,
-    /// The newest record that any node has. The library and older releases keep none.
+    /// The newest record that any node has. The library keeps none.
     pub record: Option<JobRecord>,
     /// Whether a node has a record of an unknown format.
     pub has_unreadable_record: bool,

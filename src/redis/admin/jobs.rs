@@ -1,5 +1,5 @@
-//! Stores, reads and deletes the records of scheduled jobs on one node. `docs/design/encodings.md` has their
-//! format.
+//! Stores, reads, copies and deletes the records of scheduled jobs on one node. `docs/design/encodings.md` has
+//! their format.
 
 use std::num::NonZeroU8;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-use crate::node::job_record::{JobRecord, RunEnd, StoredJob};
+use crate::node::job_record::{JobRecord, RecordCopy, RunEnd, StoredJob};
 use crate::node::{Fault, OwnerToken};
 use crate::options::JOB_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
@@ -37,9 +37,7 @@ pub(crate) fn store(
     key: String,
     record: &JobRecord,
 ) -> BoxFuture<'static, Result<(), Fault>> {
-    // The record must outlast the longest pause, or the job would be forgotten before it is overdue.
-    let pause = record.overdue_after.unwrap_or_default();
-    let life = record.recurrence.record_life().saturating_add(pause).as_millis();
+    let life = life(record).as_millis();
     // The script goes by its text, because nobody would be there to repeat the call after `NOSCRIPT`.
     let command = STORE_JOB.by_text(&[key], &[encode(record), life.to_string()]);
     let mut answer = async move { pipeline.ask_one(command).await.map(drop) }.boxed();
@@ -49,21 +47,72 @@ pub(crate) fn store(
     }
 }
 
+/// Returns how long a node keeps a new record. The record must outlast the longest pause, or the job would be
+/// forgotten before it is overdue.
+fn life(record: &JobRecord) -> Duration {
+    let pause = record.overdue_after.unwrap_or_default();
+    record.recurrence.record_life().saturating_add(pause)
+}
+
 /// Reads the records that have these keys.
 pub(crate) async fn read(pipeline: &Pipeline, keys: &[String]) -> Result<Vec<StoredJob>, Fault> {
+    let values = read_values(pipeline, keys, &[], keys.len()).await?;
+    Ok(values.iter().map(|value| stored_job(value, decode)).collect())
+}
+
+/// Reads the records that have these keys, to copy them to other nodes.
+pub(crate) async fn export(
+    pipeline: &Pipeline,
+    keys: &[String],
+) -> Result<Vec<StoredJob<RecordCopy>>, Fault> {
+    let values = read_values(pipeline, keys, &["with expiries".to_owned()], 2 * keys.len()).await?;
+    let (texts, expiries) = values.split_at(keys.len());
+    let copies = texts.iter().zip(expiries).map(|(value, expiry)| {
+        let remaining_ms = expiry.as_i64().ok_or_else(malformed_reply)?;
+        Ok(stored_job(value, |text| {
+            let record = decode(text)?;
+            // A record whose expiry was removed by hand has a negative time, and its copy expires as usual.
+            // `SET` refuses a time of zero.
+            let remaining =
+                u64::try_from(remaining_ms).map_or(life(&record), |ms| Duration::from_millis(ms.max(1)));
+            Some(RecordCopy {
+                text: text.to_owned(),
+                remaining,
+            })
+        }))
+    });
+    copies.collect()
+}
+
+/// Merges another node's copy into the record that has this key. Returns whether the record has changed.
+pub(crate) async fn import(pipeline: &Pipeline, key: String, copy: RecordCopy) -> Result<bool, Fault> {
+    let arguments = [copy.text, copy.remaining.as_millis().to_string()];
+    let answer = pipeline.run_script(&STORE_JOB, &[key], &arguments).await?;
+    Ok(answer.as_i64().ok_or_else(malformed_reply)? > 0)
+}
+
+/// Runs `read_jobs.lua`, and returns the `count` values that follow its leading zero.
+async fn read_values(
+    pipeline: &Pipeline,
+    keys: &[String],
+    arguments: &[String],
+    count: usize,
+) -> Result<Vec<Value>, Fault> {
     pipeline.check_readable()?;
-    let values = match pipeline.run_script(&READ_JOBS, keys, &[]).await? {
-        Value::List(values) if values.len() == keys.len() + 1 => values,
-        _ => return Err(malformed_reply()),
-    };
-    let stored = values.iter().skip(1).map(|value| match value {
+    match pipeline.run_script(&READ_JOBS, keys, arguments).await? {
+        Value::List(values) if values.len() == count + 1 => Ok(values.into_iter().skip(1).collect()),
+        _ => Err(malformed_reply()),
+    }
+}
+
+fn stored_job<R>(value: &Value, decode: impl FnOnce(&str) -> Option<R>) -> StoredJob<R> {
+    match value {
         Value::Nil => StoredJob::Missing,
         value => match value.as_str().and_then(decode) {
             Some(record) => StoredJob::Record(Box::new(record)),
             None => StoredJob::Unreadable,
         },
-    });
-    Ok(stored.collect())
+    }
 }
 
 /// Deletes the record that has this key. Returns whether there was one.

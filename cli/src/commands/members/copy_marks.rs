@@ -1,12 +1,13 @@
-//! `quorlock members copy-marks`: gives each node the completion marks that it lacks.
+//! `quorlock members copy-marks`: gives each node the completion marks and the jobs' records that it lacks.
 
 use std::fmt::Write as _;
 
 use quorlock::change::CopiedMarks;
-use quorlock::cli::FaultExt;
+use quorlock::cli::{CopiedJobs, FaultExt, RedlockExt};
 use quorlock::node::Fault;
 use serde_json::{Value, json};
 
+use super::job_records;
 use crate::args::Members;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
@@ -23,7 +24,12 @@ pub(super) async fn copy_marks(arguments: &Members, report: &Report) -> Result<u
     let existing = &arguments.existing;
     let redlock = nodes::connect_to_all(existing, None, existing.nodes.connect_timeout).await?;
     let outcomes = scanning::show(report, redlock.copy_marks()).await;
-    out::print(report, || document(&outcomes), || text(&outcomes))?;
+    // A node that has failed is reported already, and may belong to another set.
+    let working = outcomes.iter().filter(|outcome| outcome.fault.is_none());
+    let working = Vec::from_iter(working.map(|outcome| outcome.node.clone()));
+    let jobs = scanning::show(report, redlock.copy_job_records(&working)).await;
+    job_records::warn_of_uncopied(&jobs, report);
+    out::print(report, || document(&outcomes, &jobs), || text(&outcomes, &jobs))?;
     if !is_complete(&outcomes) {
         return Err(Failure::new(
             exit::NO_QUORUM,
@@ -54,26 +60,37 @@ fn is_complete(outcomes: &[CopiedMarks]) -> bool {
     outcomes.iter().all(|outcome| outcome.fault.is_none())
 }
 
-fn document(outcomes: &[CopiedMarks]) -> Value {
-    let nodes: Vec<_> = outcomes.iter().map(node_document).collect();
+fn copied_records(node: &str, jobs: &[CopiedJobs]) -> usize {
+    let own = jobs.iter().find(|outcome| *outcome.node == *node);
+    own.map_or(0, |outcome| outcome.copied)
+}
+
+fn document(outcomes: &[CopiedMarks], jobs: &[CopiedJobs]) -> Value {
+    let nodes: Vec<_> = outcomes
+        .iter()
+        .map(|outcome| node_document(outcome, jobs))
+        .collect();
     json!({"complete": is_complete(outcomes), "nodes": nodes})
 }
 
-fn node_document(outcome: &CopiedMarks) -> Value {
+fn node_document(outcome: &CopiedMarks, jobs: &[CopiedJobs]) -> Value {
     let fault = outcome.fault.as_ref();
-    json!({"node": &*outcome.node, "copied": outcome.copied, "reason": fault.map(Fault::kind), "trouble": fault.map(Fault::to_string)})
+    json!({
+        "node": &*outcome.node, "copied": outcome.copied, "copied_job_records": copied_records(&outcome.node, jobs),
+        "reason": fault.map(Fault::kind), "trouble": fault.map(Fault::to_string),
+    })
 }
 
-fn text(outcomes: &[CopiedMarks]) -> String {
+fn text(outcomes: &[CopiedMarks], jobs: &[CopiedJobs]) -> String {
     let mut text = String::new();
     for outcome in outcomes {
-        if outcome.copied > 0 {
-            let marks = counted(outcome.copied, "completion mark");
-            let _ = writeln!(
-                text,
-                "copied {marks} to {}",
-                escape_control_characters(&outcome.node)
-            );
+        let counts = [
+            (outcome.copied, "completion mark"),
+            (copied_records(&outcome.node, jobs), "job record"),
+        ];
+        for (count, noun) in counts.into_iter().filter(|(count, _)| *count > 0) {
+            let node = escape_control_characters(&outcome.node);
+            let _ = writeln!(text, "copied {} to {node}", counted(count, noun));
         }
         if let Some(fault) = &outcome.fault {
             let line = format!("{} failed: {fault}", outcome.node);

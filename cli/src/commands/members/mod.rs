@@ -7,11 +7,13 @@
 //! * `change.rs`: the actions `change`, `finish` and `undo`, which change the node set.
 //! * `copy_marks.rs`: the action `copy-marks`.
 //! * `format.rs`: formats the node set and the plan of a change as text and JSON.
+//! * `job_records.rs`: warns of the jobs' records that could not be copied.
 //! * `stranded.rs`: the clients that a change leaves without locks.
 
 mod change;
 mod copy_marks;
 mod format;
+mod job_records;
 mod stranded;
 
 use std::fmt::Write as _;

@@ -39,10 +39,25 @@ async fn agreed_job(tools: [&Tool; 2], state: &str, exit_code: u8) -> Value {
             tool.json("jobs backup").await,
             tool.json("show backup").await["job"].take(),
         ] {
-            for field in ["state", "first_start", "last_success", "has_unreadable_record"] {
+            for field in [
+                "state",
+                "first_start",
+                "last_success",
+                "overdue_after_ms",
+                "is_overdue",
+                "has_unreadable_record",
+            ] {
                 assert_eq!(other[field], job[field], "{field} of {}", tool.path);
             }
-            for field in ["host", "started", "ended", "outcome", "exit_code"] {
+            for field in [
+                "host",
+                "started",
+                "ended",
+                "outcome",
+                "exit_code",
+                "name",
+                "has_reached_time_limit",
+            ] {
                 assert_eq!(
                     other["last_run"][field], job["last_run"][field],
                     "{field} of {}",
@@ -56,7 +71,7 @@ async fn agreed_job(tools: [&Tool; 2], state: &str, exit_code: u8) -> Value {
 
 #[tokio::test]
 #[ignore = "make compat"]
-async fn the_last_release_reads_and_merges_records_with_optional_fields() {
+async fn both_tools_read_the_same_tolerance_after_each_turn() {
     let testbed = Testbed::start(3).await.unwrap();
     let [today, released] = [TODAY, &released_tool()].map(|path| Tool::new(path, &testbed.urls()));
     let tools = [&today, &released];
@@ -65,22 +80,69 @@ async fn the_last_release_reads_and_merges_records_with_optional_fields() {
         let days = job["overdue_after_ms"].as_u64().unwrap() / 86_400_000;
         json!([run["name"], days, run["has_reached_time_limit"]])
     };
-    let options = "--name west --overdue-after 400d";
+    let hung = "--name west --overdue-after 400d --max-hold 4s --kill-after 1s backup -- sleep 600";
 
-    let hung = format!("{options} --max-hold 4s --kill-after 1s backup -- sleep 600");
-    today.ends(&yearly(&hung), 79).await;
+    today.ends(&yearly(hung), 79).await;
     let first = agreed_job(tools, "lease_lost", 79).await;
     assert_eq!(optional(&first), json!(["west", 400, true]));
 
-    released.ends(&yearly("backup -- false"), 1).await;
-    let second = agreed_job(tools, "failed", 1).await;
-    assert_eq!(optional(&second), json!([null, 2 * 366, false]));
+    released
+        .ends(&yearly("--overdue-after 500d backup -- true"), 0)
+        .await;
+    assert_eq!(
+        optional(&agreed_job(tools, "done", 0).await),
+        json!([null, 500, false])
+    );
+    today.ends(&yearly("-E 9 backup -- true"), 9).await;
+    let free_the_year = format!("break --mark {} backup", first["period"].as_str().unwrap());
+    today.ends(&free_the_year, 0).await;
 
-    today.ends(&yearly(&format!("{options} backup -- true")), 0).await;
+    // Today's tool keeps the tolerance of the other tool's success, beside its own optional fields.
+    today.ends(&yearly(hung), 79).await;
+    assert_eq!(
+        optional(&agreed_job(tools, "lease_lost", 79).await),
+        json!(["west", 500, true])
+    );
+
+    // Each run of 0.6.0 stores its own tolerance, which then stays until the next success.
+    released
+        .ends(&yearly("--overdue-after 600d backup -- false"), 1)
+        .await;
+    assert_eq!(
+        optional(&agreed_job(tools, "failed", 1).await),
+        json!([null, 600, false])
+    );
+    today.ends(&yearly("backup -- false"), 1).await;
+    assert_eq!(
+        optional(&agreed_job(tools, "failed", 1).await),
+        json!([null, 600, false])
+    );
+
+    today
+        .ends(&yearly("--name west --overdue-after 400d backup -- true"), 0)
+        .await;
     released.ends(&yearly("-E 9 backup -- true"), 9).await;
-    let third = agreed_job(tools, "done", 0).await;
-    assert_eq!(optional(&third), json!(["west", 400, false]));
-    assert_eq!(third["first_start"], first["first_start"]);
+    let last = agreed_job(tools, "done", 0).await;
+    assert_eq!(optional(&last), json!(["west", 400, false]));
+    assert_eq!(last["first_start"], first["first_start"]);
+}
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn the_last_releases_failed_job_is_still_listed_after_todays_change() {
+    let testbed = Testbed::start(6).await.unwrap();
+    let urls = testbed.urls();
+    let tools = |urls| [TODAY, &released_tool()].map(|path| Tool::new(path, urls).for_a_change());
+    let [today, released] = tools(&urls[..3]);
+    released
+        .ends(&yearly("--overdue-after 400d backup -- false"), 1)
+        .await;
+    let before = agreed_job([&today, &released], "failed", 1).await;
+    today
+        .ends(&format!("members change --yes --to {}", urls[3..].join(",")), 0)
+        .await;
+    let [today, released] = tools(&urls[3..]);
+    assert_eq!(agreed_job([&today, &released], "failed", 1).await, before);
 }
 
 #[tokio::test]
