@@ -1,4 +1,4 @@
-# Alert rules for quorlock (docs/reference/metrics.md). Route the severities in Alertmanager: `page` wakes somebody, `ticket` can wait for the
+# Alert rules for quorlock (docs/reference/metrics.md). alertmanager.yml routes the severities: `page` wakes somebody, `ticket` can wait for the
 # morning. Check the rules with `promtool check rules alerts.yml` and `promtool test rules alerts_test.yml`. They need Prometheus 2.42.
 groups:
   - name: quorlock-programs
@@ -180,8 +180,10 @@ groups:
           runbook: "The exporter's page says why, under Findings. So does `quorlock doctor` from its host."
       # Both alerts for jobs drop the exporter's address and outlast a short gap, so that a ticket stays open while the exporter moves
       # or the nodes restart. They compare before they group, so that a healthy job of the same name hides nothing.
+      # alertmanager.yml lets the first alert inhibit the second. An `unless` in the rule would leave a job without any alert
+      # while it runs again.
       - alert: QuorlockJobFailed
-        expr: max by (job, resource) (quorlock_exporter_job_failed == 1)
+        expr: max by (job, namespace, resource) (quorlock_exporter_job_failed == 1)
         for: 15m
         keep_firing_for: 5m
         labels: {severity: ticket}
@@ -192,12 +194,12 @@ groups:
             line, with its --once-per: that success ends this alert. In a later period, the rerun uses that period up, so free it
             with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
             If the job is retired, run `quorlock jobs --forget NAME`.
-      # A job that has never succeeded counts from its first start. The exporter of 0.5.0 serves only the period.
+      # A job that has never succeeded counts from its first start.
       - alert: QuorlockJobOverdue
         expr: >-
-          max by (job, resource) (
+          max by (job, namespace, resource) (
             time() - (quorlock_exporter_job_last_success_timestamp_seconds or quorlock_exporter_job_first_start_timestamp_seconds)
-            > (quorlock_exporter_job_overdue_after_seconds or 2 * quorlock_exporter_job_period_seconds)
+            > quorlock_exporter_job_overdue_after_seconds
           )
         for: 5m
         keep_firing_for: 5m
@@ -210,6 +212,14 @@ groups:
             with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
             Give a job with pauses --overdue-after. If the job is retired, run
             `quorlock jobs --forget NAME`.
+      # Without a quorum, QuorlockNobodyGetsLocks fires instead.
+      - alert: QuorlockJobsNotSeen
+        expr: quorlock_exporter_job_list_is_uncertain == 1 and quorlock_exporter_gives_locks == 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "`quorlock exporter` cannot list the jobs: the alerts about jobs and leaked locks are off"
+          runbook: "`quorlock jobs` with the exporter's settings says why. Usually the exporter's Redis user lacks +scan."
       - alert: QuorlockLockNeverEnds
         expr: quorlock_exporter_leaked_locks{kind=~"no_expiry|wrong_type"} > 0
         for: 15m

@@ -400,21 +400,21 @@ tests:
         values: _x60 3600x180 stale
       - series: 'quorlock_exporter_job_first_start_timestamp_seconds{resource="stopped"}'
         values: 0x240 stale
-      - series: 'quorlock_exporter_job_period_seconds{resource="stopped"}'
-        values: 3600x240 stale
+      - series: 'quorlock_exporter_job_overdue_after_seconds{resource="stopped"}'
+        values: 7200x240 stale
       # Succeeds for the first time after four hours.
       - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="failing"}'
         values: _x240 14400x20
       - series: 'quorlock_exporter_job_first_start_timestamp_seconds{resource="failing"}'
         values: 0x260
-      - series: 'quorlock_exporter_job_period_seconds{resource="failing"}'
-        values: 3600x260
+      - series: 'quorlock_exporter_job_overdue_after_seconds{resource="failing"}'
+        values: 7200x260
       - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="healthy"}'
         values: 0x59 3600x59 7200x59 10800x59 14400x20
       - series: 'quorlock_exporter_job_first_start_timestamp_seconds{resource="healthy"}'
         values: 0x260
-      - series: 'quorlock_exporter_job_period_seconds{resource="healthy"}'
-        values: 3600x260
+      - series: 'quorlock_exporter_job_overdue_after_seconds{resource="healthy"}'
+        values: 7200x260
     alert_rule_test:
       - {eval_time: 2h, alertname: QuorlockJobOverdue}
       - eval_time: 3h
@@ -438,18 +438,14 @@ tests:
           - {labels: '{resource="stopped"}', value: 1}
 
   - interval: 1m
-    name: a job's own tolerance replaces the two periods, whether it is shorter or longer
+    name: each job is overdue after its own tolerance
     input_series:
       - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="strict"}'
         values: 0x260
-      - series: 'quorlock_exporter_job_period_seconds{resource="strict"}'
-        values: 3600x260
       - series: 'quorlock_exporter_job_overdue_after_seconds{resource="strict"}'
         values: 4200x260
       - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="pausing"}'
         values: 0x260
-      - series: 'quorlock_exporter_job_period_seconds{resource="pausing"}'
-        values: 3600x260
       - series: 'quorlock_exporter_job_overdue_after_seconds{resource="pausing"}'
         values: 14400x260
     promql_expr_test:
@@ -499,21 +495,21 @@ tests:
         values: 1x29 stale
       - series: 'quorlock_exporter_job_last_success_timestamp_seconds{job="exporter",instance="pod-a",resource="report"}'
         values: 0x29 stale
-      - series: 'quorlock_exporter_job_period_seconds{job="exporter",instance="pod-a",resource="report"}'
-        values: 60x29 stale
+      - series: 'quorlock_exporter_job_overdue_after_seconds{job="exporter",instance="pod-a",resource="report"}'
+        values: 120x29 stale
       - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-b",resource="report"}'
         values: _x30 1x19 stale _x2 1x30
       - series: 'quorlock_exporter_job_last_success_timestamp_seconds{job="exporter",instance="pod-b",resource="report"}'
         values: _x30 0x19 stale _x2 0x30
-      - series: 'quorlock_exporter_job_period_seconds{job="exporter",instance="pod-b",resource="report"}'
-        values: _x30 60x19 stale _x2 60x30
+      - series: 'quorlock_exporter_job_overdue_after_seconds{job="exporter",instance="pod-b",resource="report"}'
+        values: _x30 120x19 stale _x2 120x30
       # Another set of nodes.
       - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-c",resource="report"}'
         values: 0x80
       - series: 'quorlock_exporter_job_last_success_timestamp_seconds{job="exporter",instance="pod-c",resource="report"}'
         values: 0+60x80
-      - series: 'quorlock_exporter_job_period_seconds{job="exporter",instance="pod-c",resource="report"}'
-        values: 86400x80
+      - series: 'quorlock_exporter_job_overdue_after_seconds{job="exporter",instance="pod-c",resource="report"}'
+        values: 172800x80
     promql_expr_test:
       # Each alert has fired at all evaluations of the last hour.
       - expr: count_over_time(ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"}[59m50s])
@@ -521,6 +517,75 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuorlockJobFailed",alertstate="firing",job="exporter",resource="report",severity="ticket"}', value: 240}
           - {labels: '{alertname="QuorlockJobOverdue",alertstate="firing",job="exporter",resource="report",severity="ticket"}', value: 240}
+
+  - interval: 1m
+    name: jobs of one name in two namespaces have their own alerts
+    input_series:
+      - series: 'quorlock_exporter_job_failed{job="pods",namespace="staging",instance="staging:1",resource="report"}'
+        values: 1x30
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{job="pods",namespace="staging",instance="staging:1",resource="report"}'
+        values: 0x30
+      - series: 'quorlock_exporter_job_overdue_after_seconds{job="pods",namespace="staging",instance="staging:1",resource="report"}'
+        values: 60x30
+      - series: 'quorlock_exporter_job_failed{job="pods",namespace="production",instance="production:1",resource="report"}'
+        values: 1x30
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{job="pods",namespace="production",instance="production:1",resource="report"}'
+        values: 0x30
+      - series: 'quorlock_exporter_job_overdue_after_seconds{job="pods",namespace="production",instance="production:1",resource="report"}'
+        values: 60x30
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorlockJobFailed",namespace="staging"}', value: 1}
+          - {labels: '{alertname="QuorlockJobFailed",namespace="production"}', value: 1}
+          - {labels: '{alertname="QuorlockJobOverdue",namespace="staging"}', value: 1}
+          - {labels: '{alertname="QuorlockJobOverdue",namespace="production"}', value: 1}
+
+  - interval: 1m
+    name: an overdue job that fails nightly after 30 minutes has an alert at all times
+    input_series:
+      # The job runs in minutes 40 to 69, and 110 to 139. The days between the runs are cut short, because nothing changes in them.
+      - series: 'quorlock_exporter_job_failed{resource="report"}'
+        values: 1x39 0x29 1x39 0x29 1x30
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="report"}'
+        values: -200000x170
+      - series: 'quorlock_exporter_job_overdue_after_seconds{resource="report"}'
+        values: 97200x170
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="QuorlockJobOverdue"}', value: 1}
+      # After the first ten minutes, no evaluation has left the job without an alert.
+      - expr: count_over_time(absent(ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"})[160m:15s])
+        eval_time: 170m
+
+  - interval: 1m
+    name: an exporter that cannot list the jobs gets a ticket, unless locks are down, too, or the gap is short
+    input_series:
+      - series: 'quorlock_exporter_job_list_is_uncertain{job="pods",namespace="production",instance="no-scan:1"}'
+        values: 1x29 0x10
+      - series: 'quorlock_exporter_gives_locks{job="pods",namespace="production",instance="no-scan:1"}'
+        values: 1x40
+      - series: 'quorlock_exporter_job_list_is_uncertain{job="pods",namespace="production",instance="outage:1"}'
+        values: 1x40
+      - series: 'quorlock_exporter_gives_locks{job="pods",namespace="production",instance="outage:1"}'
+        values: 0x40
+      - series: 'quorlock_exporter_job_list_is_uncertain{job="pods",namespace="production",instance="restart:1"}'
+        values: 0x4 1x9 0x25
+      - series: 'quorlock_exporter_gives_locks{job="pods",namespace="production",instance="restart:1"}'
+        values: 1x40
+    alert_rule_test:
+      - {eval_time: 14m, alertname: QuorlockJobsNotSeen}
+      - eval_time: 21m
+        alertname: QuorlockJobsNotSeen
+        exp_alerts:
+          - exp_labels: {job: pods, namespace: production, instance: "no-scan:1", severity: ticket}
+            exp_annotations:
+              summary: "`quorlock exporter` cannot list the jobs: the alerts about jobs and leaked locks are off"
+              runbook: "`quorlock jobs` with the exporter's settings says why. Usually the exporter's Redis user lacks +scan."
+      - {eval_time: 31m, alertname: QuorlockJobsNotSeen}
 
   - interval: 1m
     name: targets that are down are missed under any job's name, for as long as they are down

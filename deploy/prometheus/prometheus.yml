@@ -6,8 +6,14 @@ global:
 rule_files:
   - alerts.yml
 
+alerting:
+  alertmanagers:
+    - static_configs:
+        - targets: ["127.0.0.1:9093"]
+
 scrape_configs:
-  # Give the exporter of each set of nodes and key prefix its own job_name, or scheduled jobs of one name share an alert.
+  # Give the exporter of each set of nodes and key prefix its own job_name, or its own label `namespace`. Otherwise
+  # scheduled jobs of one name share an alert.
   - job_name: quorlock-exporter
     static_configs:
       - targets: ["127.0.0.1:9654"]

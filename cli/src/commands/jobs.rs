@@ -75,8 +75,8 @@ async fn list(redlock: &Redlock, pattern: &str, report: &Report) -> Result<u8, F
     if found.is_empty() && !report.is_json() {
         let answer = format!(
             "no job matches '{pattern}' under the key prefix '{}'\n\
-             Only `run --once-per` records its runs, since quorlock 0.5.0. For a job of the library or of an \
-             older release, try `quorlock show NAME`.\n",
+             Only `run --once-per` records its runs. For a job of the library, try \
+             `quorlock show NAME`.\n",
             redlock.prefix_of_keys()
         );
         out::print(report, || Value::Null, || answer)?;

@@ -1,7 +1,7 @@
 //! Decides what has become of a scheduled job, from its record and its completion marks.
 //!
 //! A mark wins over a record that disagrees with it, because only the marks decide whether a job runs, and
-//! because the library and older releases do a job without recording that.
+//! because the library does a job without recording that.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,12 +1,13 @@
 //! The cron lines, and the guide's first command.
 
 use std::fs;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorlock::testbed::Testbed;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::process::Command;
+use tokio::time::sleep;
 
 use super::{
     GUIDE, WORK, block, block_in, break_lock, end_work, executable, exits, fail_minority, lines,
@@ -14,7 +15,9 @@ use super::{
 };
 use crate::one_node;
 use crate::support::ports::nowhere;
-use crate::support::{Running, finish, holder, text};
+use crate::support::{Running, finish, holder, json, text};
+
+const SCHEDULED: &str = include_str!("../../../docs/reference/tool/scheduled.md");
 
 /// Returns a zone that is far from midnight: a run that is skipped in the last minutes of a day warns.
 fn midday_zone() -> &'static str {
@@ -135,6 +138,43 @@ async fn overlapping_job_skips_silently_but_outage_fails() {
     let failed = finish(in_outage).await;
     assert_eq!(failed.status.code(), Some(69));
     assert!(text(&failed.stderr).contains("no quorum"));
+}
+
+/// The period is shortened to a second, so that each run outlasts several periods.
+#[tokio::test]
+async fn the_line_with_alerts_records_runs_that_outlast_their_period() {
+    let testbed = one_node().await;
+    let job = Job::of(&block("crontab", "mirror.sh"));
+    let time = |option: &str| humantime::parse_duration(job.value_of(option)).unwrap();
+    assert!(time("--overdue-after") > time("--once-per") + time("--guard-wait") + time("--max-hold"));
+    let period = format!("--once-per {}", job.value_of("--once-per"));
+    let arguments = job.arguments.replace(&period, "--once-per 1s");
+    for (code, outcome) in [(0, "succeeded"), (4, "failed"), (0, "succeeded")] {
+        let running = working(job.command_with(&testbed, &arguments)).await;
+        sleep(Duration::from_secs(3)).await;
+        let skipped = finish(job.command_with(&testbed, &arguments)).await;
+        let mail = text(&skipped.stdout) + &text(&skipped.stderr);
+        assert_eq!((skipped.status.code(), &*mail), (Some(0), ""));
+        end_work(running, code).await;
+        let listed = json(&testbed.urls(), &["jobs"]).await;
+        assert_eq!(listed["last_run"]["outcome"], outcome);
+        assert_eq!(listed["is_overdue"], false);
+    }
+}
+
+#[tokio::test]
+async fn the_weekday_lines_share_one_record_and_allow_for_the_weekend() {
+    let testbed = one_node().await;
+    let crontab = block_in(SCHEDULED, "crontab", "payroll");
+    // Each line's success is followed by a pause of this many days.
+    for (weekdays, pause_in_days) in [(" 1-4 ", 1), (" 5 ", 3)] {
+        let job = Job::of(crontab.lines().find(|line| line.contains(weekdays)).unwrap());
+        end_work(working(job.command(&testbed)).await, 0).await;
+        let listed = json(&testbed.urls(), &["jobs"]).await;
+        assert_eq!(listed["overdue_after_ms"], (pause_in_days * 24 + 3) * 3_600_000);
+        let period = listed["period"].as_str().unwrap();
+        json(&testbed.urls(), &["break", "--mark", period, job.name()]).await;
+    }
 }
 
 #[test]

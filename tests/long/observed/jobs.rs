@@ -1,10 +1,11 @@
-//! The ticket for a failed job, from the failure to the next success.
+//! The tickets for broken jobs, from the failure to the next success.
 
 use common::eventually;
 use quorlock::testbed::{Data, Testbed};
 
+use super::alertmanager::Alertmanager;
 use super::prometheus::Prometheus;
-use super::tool::{Exporter, run_job};
+use super::tool::{Exporter, quorlock, run_job, run_named_job};
 use super::{free_address, shorten_guard_window};
 
 const ALERT: &str = "QuorlockJobFailed";
@@ -41,6 +42,47 @@ pub(super) async fn a_failed_jobs_ticket_outlasts_restarts_until_a_success() {
     prometheus.stop_keeping_alerts();
     prometheus.ends(ALERT).await;
     assert_eq!(prometheus.value(GAUGE).await, Some(0.0));
+}
+
+pub(super) async fn each_broken_job_sends_one_notification() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let (staging, production) = urls.split_at(1);
+    // All three jobs are overdue after two seconds. The failure of the first must hide neither of the others.
+    for (urls, name, code) in [
+        (staging, "report", 1),
+        (staging, "backup", 0),
+        (production, "report", 0),
+    ] {
+        run_named_job(urls, name, "1s", code).await;
+        eventually("the job is overdue", async || {
+            quorlock(urls, &["jobs", "--json", name]).await["is_overdue"] == true
+        })
+        .await;
+    }
+    let exporters = [
+        Exporter::start(staging, free_address()).await,
+        Exporter::start(production, free_address()).await,
+    ];
+    let alertmanager = Alertmanager::start().await;
+    let namespaces = [
+        ("staging", exporters[0].address),
+        ("production", exporters[1].address),
+    ];
+    let prometheus = Prometheus::for_namespaces(&namespaces, alertmanager.address).await;
+    let firing = "count(ALERTS{alertname=~\"QuorlockJob.*\",alertstate=\"firing\"})";
+    eventually("four alerts fire, and three are sent", async || {
+        prometheus.value(firing).await == Some(4.0) && alertmanager.notifications_about_jobs().len() >= 3
+    })
+    .await;
+    assert_eq!(
+        alertmanager.notifications_about_jobs(),
+        [
+            "tickets production report QuorlockJobOverdue",
+            "tickets staging backup QuorlockJobOverdue",
+            "tickets staging report QuorlockJobFailed",
+        ]
+    );
 }
 
 /// Waits until the gauge has this value, and then until a later evaluation of the rule has left the alert firing.

@@ -4,6 +4,7 @@
 //!
 //! Starts itself as the services. `QUORLOCK_PICTURE` names an SVG file that the run is drawn into.
 
+mod alertmanager;
 mod jobs;
 mod picture;
 mod prometheus;
@@ -48,6 +49,10 @@ pub(crate) fn trials() -> Vec<Trial> {
         crate::test(
             "observed::a_failed_jobs_ticket_outlasts_restarts_until_a_success",
             jobs::a_failed_jobs_ticket_outlasts_restarts_until_a_success,
+        ),
+        crate::test(
+            "observed::each_broken_job_sends_one_notification_needs_alertmanager",
+            jobs::each_broken_job_sends_one_notification,
         ),
     ]
 }

@@ -17,6 +17,7 @@ use common::http;
 
 const CONFIG: &str = include_str!("../../../deploy/prometheus/prometheus.yml");
 const RULES: &str = include_str!("../../../deploy/prometheus/alerts.yml");
+const ALERTMANAGER: &str = "\"127.0.0.1:9093\"";
 
 /// Ends when it is dropped.
 pub(crate) struct Prometheus {
@@ -29,14 +30,32 @@ impl Prometheus {
     /// Starts a server with the project's configuration, for these targets. It looks once a second, and its rules look back for ten
     /// seconds.
     pub(crate) async fn start(services: &[SocketAddr], exporter: SocketAddr) -> Prometheus {
-        let folder = tempfile::tempdir().unwrap();
         let targets = services
             .iter()
             .map(|address| format!("\"{address}\""))
             .collect::<Vec<_>>();
         let config = replaced(CONFIG, "\"127.0.0.1:9000\"", &targets.join(", "));
         let config = replaced(&config, "127.0.0.1:9654", &exporter.to_string());
-        let config = replaced(&config, "interval: 15s", "interval: 1s");
+        Prometheus::with_config(&replaced(&config, ALERTMANAGER, "")).await
+    }
+
+    /// Starts a server that scrapes an exporter in each of these namespaces, and sends its alerts to `alertmanager`.
+    pub(crate) async fn for_namespaces(
+        exporters: &[(&str, SocketAddr)],
+        alertmanager: SocketAddr,
+    ) -> Prometheus {
+        let groups = exporters.iter().map(|(namespace, address)| {
+            format!("{{targets: [\"{address}\"], labels: {{namespace: {namespace}}}}}")
+        });
+        let groups = Vec::from_iter(groups).join("\n      - ");
+        let config = replaced(CONFIG, "targets: [\"127.0.0.1:9654\"]", &groups);
+        let config = replaced(&config, "\"127.0.0.1:9000\"", "");
+        Prometheus::with_config(&replaced(&config, ALERTMANAGER, &format!("\"{alertmanager}\""))).await
+    }
+
+    async fn with_config(config: &str) -> Prometheus {
+        let folder = tempfile::tempdir().unwrap();
+        let config = replaced(config, "interval: 15s", "interval: 1s");
         fs::write(folder.path().join("prometheus.yml"), config).unwrap();
         let rules = replaced(RULES, "[10m:15s]", "[10s:1s]");
         let rules = replaced(&replaced(&rules, "[10m]", "[10s]"), "[5m]", "[10s]");
@@ -156,7 +175,7 @@ impl Prometheus {
 }
 
 /// Panics if there is nothing to replace: the test would not test what it says.
-fn replaced(text: &str, from: &str, to: &str) -> String {
+pub(super) fn replaced(text: &str, from: &str, to: &str) -> String {
     assert!(text.contains(from), "no {from} in {text}");
     text.replace(from, to)
 }

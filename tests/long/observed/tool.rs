@@ -23,8 +23,12 @@ pub(crate) async fn quorlock(urls: &[String], arguments: &[&str]) -> serde_json:
 
 /// Runs a scheduled job that exits with `code`, which leaves a record for the exporter.
 pub(crate) async fn run_job(urls: &[String], code: i32) {
+    run_named_job(urls, "report", "day", code).await;
+}
+
+pub(crate) async fn run_named_job(urls: &[String], name: &str, period: &str, code: i32) {
     let script = format!("exit {code}");
-    let job = ["run", "--once-per", "day", "report", "--", "sh", "-c", &script];
+    let job = ["run", "--once-per", period, name, "--", "sh", "-c", &script];
     let output = command(urls, &job).output().await.unwrap();
     assert_eq!(output.status.code(), Some(code), "{output:?}");
 }

@@ -82,13 +82,17 @@ pub(super) fn html(survey: &Survey) -> String {
     page
 }
 
-/// Says whether the nodes grant locks, and how many jobs need attention.
+/// Says whether the nodes grant locks, how many jobs need attention, and whether jobs may be missing.
 fn headline(survey: &Survey, verdict: &Verdict) -> String {
     let mut parts = vec![coloured(verdict.is_quorum(), &verdict.words())];
     if let Some(jobs) = &survey.locks.jobs {
         let counts = [(jobs.failed, "failed job"), (jobs.overdue, "overdue job")];
         let troubles = counts.into_iter().filter(|(count, _)| *count > 0);
         parts.extend(troubles.map(|(count, noun)| coloured(false, &counted(count, noun))));
+    }
+    // Without a quorum, the first part already explains an incomplete list.
+    if verdict.is_quorum() && survey.are_jobs_uncertain() {
+        parts.push(coloured(false, "cannot list all jobs"));
     }
     parts.join(", ")
 }

@@ -8,7 +8,7 @@ use crate::support::{ends, on_all};
 use crate::{behind_proxies, one_node, testbed};
 
 /// Creates a user with the documented permissions, and then these changes. Returns its URLs.
-async fn user(testbed: &Testbed, changes: &[&str]) -> Vec<String> {
+pub(super) async fn user(testbed: &Testbed, changes: &[&str]) -> Vec<String> {
     let user = ["ACL", "SETUSER", "app", "reset", "on", ">pw"];
     on_all(testbed, &[&user[..], &recommended_rights(), changes].concat()).await;
     let nodes = testbed.nodes().iter();

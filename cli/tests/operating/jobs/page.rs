@@ -2,6 +2,7 @@
 
 use quorlock::testbed::Testbed;
 
+use super::faults::user;
 use super::{assert_has, daily, succeed_earlier};
 use crate::one_node;
 use crate::operating::exporter::{exporter, get};
@@ -44,6 +45,23 @@ async fn healthy_jobs_are_not_in_the_headline() {
     ends(&testbed.urls(), &daily("backup -- true"), 0).await;
     let page = page_with_findings(&testbed).await;
     assert!(!headline(&page).contains("job"), "{page}");
+}
+
+#[tokio::test]
+async fn an_exporter_that_may_not_scan_says_so_in_the_headline() {
+    let testbed = one_node().await;
+    let (_exporter, url) = exporter(&user(&testbed, &[]).await, "127.0.0.1:0").await;
+    let (_, page) = get(&url, "/").await;
+    assert_has(headline(&page), &["\"good\">", "\"bad\">cannot list all jobs"]);
+    assert_has(&page, &["+scan"]);
+    // These two gauges make `QuorlockJobsNotSeen` fire.
+    assert_has(
+        &get(&url, "/metrics").await.1,
+        &[
+            "\nquorlock_exporter_job_list_is_uncertain 1\n",
+            "\nquorlock_exporter_gives_locks 1\n",
+        ],
+    );
 }
 
 #[tokio::test]
