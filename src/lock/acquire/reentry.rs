@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures_util::future::select_all;
 use tokio::time::Instant;
 
 use super::AcquireCall;
@@ -18,7 +19,6 @@ use crate::lock::lease::Lease;
 use crate::lock::lease::shared::SharedLease;
 use crate::options::ConfigError;
 use crate::protocol::group::Kind;
-use crate::sys::changes::ChangeCount;
 use crate::sys::join::join_all;
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
@@ -30,8 +30,6 @@ pub(crate) struct ScopeLeases(Arc<Registry>);
 #[derive(Debug, Default)]
 struct Registry {
     leases: Mutex<HashMap<Arc<str>, Weak<SharedLease>>>,
-    /// Increases when leases are added.
-    changes: ChangeCount,
     keys: Mutex<HashMap<Arc<str>, Weak<ScopeKeys>>>,
 }
 
@@ -124,6 +122,9 @@ impl ScopeLeases {
         }
         if !self.register(&leases) {
             return Ok(Pass::ScopeChanged);
+        }
+        for contender in &contenders {
+            contender.announce_grant();
         }
         for lease in &nested {
             lease.apply_request(settings, t0);
@@ -228,14 +229,17 @@ impl ScopeLeases {
         !parts.iter().all(|part| matches!(self.held(part), Ok(None)))
     }
 
-    /// Waits until the scope has a lease for one of these resources.
+    /// Waits until the scope has a lease for one of these resources. `parts` must not be empty.
     async fn until_any_held(&self, parts: &[AcquireCall]) {
+        // The scope holds these only weakly. Keeping them here ensures that a winner announces to the same ones.
+        let keys = Vec::from_iter(parts.iter().map(|part| self.keys_on(&part.resource)));
         loop {
-            let changes = self.0.changes.count();
+            // Before the check, so that no grant is missed.
+            let next_grant = select_all(keys.iter().map(|keys| Box::pin(keys.next_grant())));
             if self.holds_any(parts) {
                 return;
             }
-            self.0.changes.after(changes).await;
+            next_grant.await;
         }
     }
 
@@ -259,8 +263,6 @@ impl ScopeLeases {
         }
         let shared = leases.iter().map(Lease::shared);
         known.extend(shared.map(|lease| (lease.resource.clone(), Arc::downgrade(lease))));
-        drop(known);
-        self.0.changes.add();
         true
     }
 

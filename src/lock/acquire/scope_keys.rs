@@ -2,6 +2,9 @@
 //!
 //! The nodes can refuse a task for such keys while the scope has no lease to share: before the winner's
 //! task has read its replies, and between the end of the last lease and its deletion.
+//!
+//! The scope's tasks also wait here for a grant of the resource, so that grants of other resources do not
+//! wake them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -18,6 +21,7 @@ use crate::protocol::group::RefusalReason;
 use crate::request::Outcome;
 use crate::request::claim::ReleaseEffects;
 use crate::request::cleanup::DeletionListener;
+use crate::sys::changes::ChangeCount;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
@@ -26,13 +30,22 @@ use crate::sys::timer::sleep_until;
 const REMEMBERED_DELETIONS: usize = 1_024;
 
 #[derive(Debug, Default)]
-pub(super) struct ScopeKeys(Mutex<State>);
+pub(super) struct ScopeKeys {
+    state: Mutex<State>,
+    /// Increases when the scope gets a lease on the resource.
+    grants: ChangeCount,
+}
 
 impl ScopeKeys {
+    /// Completes once the scope gets a lease on the resource after this call, even before the first poll.
+    pub(super) fn next_grant(&self) -> impl Future<Output = u64> {
+        self.grants.after(self.grants.count())
+    }
+
     /// Waits for the calls that are repeating their attempt. A task that drops its lease and asks again
     /// within one poll would otherwise beat them each time.
     pub(super) async fn await_repeats(&self, runtime: &Runtime) {
-        let last = lock(&self.0).last_repeat.clone();
+        let last = lock(&self.state).last_repeat.clone();
         if let Some(last) = last {
             last.wait(runtime, None).await;
         }
@@ -98,7 +111,7 @@ pub(crate) struct Contender {
 impl Contender {
     /// `round_trips` is how long it takes to ask for all of the call's resources.
     pub(super) fn new(keys: Arc<ScopeKeys>, round_trips: Duration) -> Contender {
-        let earlier_deletions = lock(&keys.0).deletions;
+        let earlier_deletions = lock(&keys.state).deletions;
         Contender {
             keys,
             extra_time: extra_time(round_trips),
@@ -116,7 +129,7 @@ impl Contender {
             has_won: false,
             is_registered: false,
         };
-        lock(&self.keys.0).present.insert(owner, keys);
+        lock(&self.keys.state).present.insert(owner, keys);
         Listed {
             keys: self.keys.clone(),
             owner,
@@ -125,7 +138,7 @@ impl Contender {
 
     /// Ends all waits for these keys, because their multi-lock is about to wait for another holder.
     pub(super) fn keep_while_waiting(&self, owner: OwnerToken) {
-        let token = lock(&self.keys.0)
+        let token = lock(&self.keys.state)
             .present
             .get(&owner)
             .map(|keys| keys.not_awaited.clone());
@@ -136,12 +149,17 @@ impl Contender {
 
     /// Call this before the scope gets the lease that has these keys.
     pub(super) fn register(&self, owner: OwnerToken) {
-        if let Some(keys) = lock(&self.keys.0).present.get_mut(&owner) {
+        if let Some(keys) = lock(&self.keys.state).present.get_mut(&owner) {
             keys.is_registered = true;
             if keys.not_awaited.is_cancelled() {
                 keys.not_awaited = CancellationToken::new();
             }
         }
+    }
+
+    /// Wakes the scope's tasks that wait for this resource. Call this once the scope has the lease.
+    pub(super) fn announce_grant(&self) {
+        self.keys.grants.add();
     }
 
     /// Waits until the scope's keys that may have caused this refusal are given up, and returns whether
@@ -156,7 +174,7 @@ impl Contender {
         // A full semaphore names only one of its holders, and any other may be the scope.
         let is_full = matches!(refusal.refusal_reason(), Some(RefusalReason::Permit { .. }));
         let awaited: Vec<_> = {
-            let present = &mut lock(&self.keys.0).present;
+            let present = &mut lock(&self.keys.state).present;
             if is_full {
                 // A parked attempt waits for another holder, unless it is known to have won.
                 let may_hold = present
@@ -180,7 +198,7 @@ impl Contender {
     /// Returns whether the scope has given up keys since the call asked, for which `matches` holds. It gets
     /// their owner token, and whether their attempt had won.
     pub(super) fn has_seen_deletion(&self, matches: impl Fn(OwnerToken, bool) -> bool) -> bool {
-        let state = lock(&self.keys.0);
+        let state = lock(&self.keys.state);
         let since_attempt = state.deletions - self.earlier_deletions;
         let mut deleted = state.deleted.iter().rev().take(since_attempt);
         deleted.any(|&(owner, has_won)| matches(owner, has_won))
@@ -194,7 +212,9 @@ impl Contender {
             _listed: ended.clone().drop_guard(),
             _keys: self.keys.clone(),
         };
-        let earlier = lock(&self.keys.0).last_repeat.replace(Step { ended, due: limit });
+        let earlier = lock(&self.keys.state)
+            .last_repeat
+            .replace(Step { ended, due: limit });
         if let Some(earlier) = earlier {
             earlier.wait(runtime, Some(limit)).await;
         }
@@ -225,7 +245,7 @@ pub(super) struct Listed {
 impl Listed {
     /// Ends the listing of an attempt that had no quorum, and so has refused no other task.
     pub(super) fn refused(&self) {
-        let keys = lock(&self.keys.0).present.remove(&self.owner);
+        let keys = lock(&self.keys.state).present.remove(&self.owner);
         if let Some(keys) = keys {
             keys.not_awaited.cancel();
         }
@@ -233,7 +253,7 @@ impl Listed {
 
     /// Keeps the keys listed until their lease tells `waiters` of the deletion.
     pub(super) fn won(self, waiters: Arc<dyn LocalWaiters>) -> Arc<dyn LocalWaiters> {
-        if let Some(keys) = lock(&self.keys.0).present.get_mut(&self.owner) {
+        if let Some(keys) = lock(&self.keys.state).present.get_mut(&self.owner) {
             keys.has_won = true;
         }
         Arc::new(ListedLease {
@@ -243,7 +263,7 @@ impl Listed {
     }
 
     fn deleted(&self) {
-        let mut state = lock(&self.keys.0);
+        let mut state = lock(&self.keys.state);
         let Some(keys) = state.present.remove(&self.owner) else {
             return;
         };

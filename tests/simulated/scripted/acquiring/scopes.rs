@@ -1,8 +1,9 @@
 //! Tests of scopes, which make locks re-entrant (S1 to S4).
 
+use std::future::poll_fn;
 use std::time::Duration;
 
-use futures_util::future::FutureExt;
+use futures_util::future::{FutureExt, join_all};
 use quorlock::simulation::Action;
 use quorlock::{AcquireError, ConfigError, Redlock, ReleaseOutcome};
 use tokio::time::{sleep, timeout};
@@ -101,6 +102,52 @@ async fn waiting_tasks_of_one_scope_get_the_lock_together() {
     drop(other);
     let (one, two) = timeout(ms(100), async { tokio::join!(one, two) }).await.unwrap();
     assert_eq!(one.unwrap().unwrap().owner(), two.unwrap().unwrap().owner());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grant_does_not_wake_the_scopes_waiters_for_other_names() {
+    let polls_beside = async |grants: usize| {
+        let servers = servers(3);
+        let other = new_client(&servers).lock("x").acquire().await.unwrap();
+        let scope = new_client(&servers).scope();
+        let (mut call, mut polls) = (scope.lock("x").acquire().boxed(), 0);
+        let waiter = tokio::spawn(poll_fn(move |cx| {
+            polls += 1;
+            call.poll_unpin(cx).map_ok(|_| polls)
+        }));
+        let end = sleep(ms(2_000));
+        sleep(ms(500)).await;
+        for name in 0..grants {
+            drop(scope.lock(name.to_string()).acquire().await.unwrap());
+        }
+        assert!(!end.is_elapsed() && !waiter.is_finished());
+        end.await;
+        drop(other);
+        waiter.await.unwrap().unwrap()
+    };
+    assert_eq!(polls_beside(50).await, polls_beside(0).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_multi_lock_joins_a_grant_of_any_of_its_names() {
+    for first in ["x", "y"] {
+        let servers = servers(3);
+        let other = new_client(&servers).lock_all(["x", "y"]).await.unwrap();
+        let scope = new_client(&servers).scope();
+        let single = tokio::spawn(scope.lock(first).acquire());
+        sleep(ms(100)).await;
+        let several = [(); 2].map(|()| tokio::spawn(scope.lock_all(["x", "y"]).acquire()));
+        sleep(ms(500)).await;
+        drop(other);
+        // Each task's lease stays in its result, so a task that missed the grant would wait for ever.
+        let all = async { tokio::join!(single, join_all(several)) };
+        let (single, several) = timeout(ms(200), all).await.unwrap();
+        let single = single.unwrap().unwrap();
+        for lease in several {
+            let token = lease.unwrap().unwrap().fencing_token(first);
+            assert_eq!(token, single.fencing_token());
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
