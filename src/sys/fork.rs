@@ -18,8 +18,8 @@ impl Origin {
     }
 }
 
-/// A static value that each process creates for itself. A forked child never touches its parent's value, whose
-/// thread it lacks, and whose mutex may be locked for good.
+/// A value that each process creates for itself. A forked child never uses its parent's value, whose thread it
+/// lacks, and whose mutex may be locked for good.
 pub(crate) struct PerProcess<T>(OnceLock<Box<Instance<T>>>);
 
 struct Instance<T> {

@@ -1,6 +1,7 @@
 //! The cancellation token of a lease. Each lease has at most one token, which a task of its client cancels. Callers
 //! get children of that token, so a loop that asks again and again leaves nothing behind.
 
+use std::mem;
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
@@ -23,6 +24,9 @@ impl LeaseHandle {
     /// client [drains](crate::Redlock::drain), or an operator [asks the holder to stop](crate::Redlock::ask_to_stop), as `quorlock break`
     /// does. The operator then waits for the release. In the last two cases, `run` returns what the work returns, so work that stops
     /// early must say so with an error.
+    ///
+    /// [After a fork](crate::docs::guarantees#after-a-fork), ask for the token in the child: an earlier token may
+    /// never be cancelled there.
     pub fn cancellation_token(&self) -> CancellationToken {
         let lease = &self.shared;
         let mut is_new = false;
@@ -33,6 +37,9 @@ impl LeaseHandle {
         // The task may not have run since the lease has ended.
         if !self.is_held() || lease.expected_loss.initialized() {
             parent.cancel();
+        } else if lease.runtime().has_lost_threads() {
+            // Also if the token is not new, because its task and its alarm have stayed in the parent.
+            set_alarm_in_child(lease);
         } else if is_new {
             cancel_at_end(lease, parent.clone(), lease.runtime());
             resume(lease);
@@ -45,6 +52,16 @@ impl LeaseHandle {
 pub(super) fn resume(lease: &Arc<SharedLease>) {
     if let Some(token) = lease.cancellation.get().filter(|_| lease.clients.has_second()) {
         cancel_at_end(lease, token.clone(), &lease.client().runtime);
+    }
+}
+
+/// Lets the timer thread cancel the token in a forked child, where no task of the client runs (L12).
+#[cold]
+fn set_alarm_in_child(lease: &Arc<SharedLease>) {
+    if !lease.has_alarm_in_child.get().swap(true, Relaxed) {
+        // No task can own the alarm, which needs the lease even after a release. A child leaks its copy of a
+        // lease in any case.
+        mem::forget((DeadlineAlarm::set(lease), lease.clone()));
     }
 }
 
@@ -67,7 +84,8 @@ fn cancel_at_end(lease: &Arc<SharedLease>, token: CancellationToken, runtime: &R
     });
 }
 
-/// Cancels a lease's token from the timer thread, because the work may block the task that would do so (L15).
+/// Cancels a lease's token from the timer thread, because the work may block the task that would do so (L15),
+/// and a forked child may lack that task (L12).
 struct DeadlineAlarm {
     lease: Weak<SharedLease>,
     timer: Mutex<Option<Timer>>,

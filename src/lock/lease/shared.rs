@@ -36,7 +36,7 @@ use crate::request::{Nodes, Request};
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Moment;
 use crate::sys::deferred::Deferral;
-use crate::sys::fork::Origin;
+use crate::sys::fork::{Origin, PerProcess};
 use crate::sys::metrics::{self, GaugeGuard, Label};
 use crate::sys::mutex::lock;
 use crate::sys::reports;
@@ -99,6 +99,8 @@ pub(crate) struct SharedLease {
     pub(super) expected_loss: SetOnce<Box<Lost>>,
     /// The parent of the cancellation tokens that callers get. It is created for the first of them.
     pub(super) cancellation: OnceLock<CancellationToken>,
+    /// Whether this forked child has set the alarm that cancels that token (L12).
+    pub(super) has_alarm_in_child: PerProcess<AtomicBool>,
     /// Whether an operator's request to stop the work has fired a cancellation token (H5).
     pub(super) has_token_stopped_work: AtomicBool,
     /// Whether the work awaits such a request itself, with `asked_to_stop`, and so decides how to react.
@@ -193,6 +195,7 @@ impl SharedLease {
             deferred_watchdog: Mutex::new(None),
             expected_loss: SetOnce::new(),
             cancellation: OnceLock::new(),
+            has_alarm_in_child: PerProcess::new(),
             has_token_stopped_work: AtomicBool::new(false),
             is_stop_awaited: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),

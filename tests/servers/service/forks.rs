@@ -9,6 +9,7 @@ use common::log::Log;
 use common::{PATIENCE, eventually, unguarded};
 use fork::{ProcessFork, ProcessId, Signal};
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use quorlock::testbed::Testbed;
 use quorlock::{LeaseHandle, Occurrence, Redlock, ReleaseOutcome, RunError};
 use tokio::runtime::{Builder, Runtime};
@@ -477,6 +478,53 @@ fn a_daemon_that_lacks_the_clients_threads_may_release_an_inherited_lease() {
         exit_after(|| drop(runtime.block_on(lease.release())));
     }
     assert!(!server.is_held("job"));
+}
+
+#[test]
+fn the_token_of_a_child_that_lacks_the_clients_threads_fires_when_its_inherited_lease_expires() {
+    const TTL: Duration = Duration::from_secs(4);
+    if has_passed_alone() {
+        return;
+    }
+    let server = Server::start();
+    for (runtime, has_own_thread) in [(one_thread(), true), (Runtime::new().unwrap(), false)] {
+        let builder = server.builder().own_thread(has_own_thread).ttl(TTL);
+        let redlock = runtime.block_on(builder.connect()).unwrap();
+        // The parent asks the second lease of each kind for a token, too, which no task of the child watches.
+        let single = ["a", "b"].map(|name| runtime.block_on(redlock.lock(name).acquire()).unwrap());
+        let several = [["c", "d"], ["e", "f"]].map(|names| redlock.lock_all(names).acquire());
+        let several = several.map(|acquire| runtime.block_on(acquire).unwrap());
+        let earlier = [single[1].cancellation_token(), several[1].cancellation_token()];
+        // The replies come after all earlier ones, so the client's threads hold no mutex at the fork.
+        runtime.block_on(redlock.inspect("a")).unwrap();
+        if fork_and_wait() {
+            exit_after(|| {
+                let mut watched = Vec::new();
+                watched.extend(
+                    single
+                        .iter()
+                        .map(|one| (one.cancellation_token(), one.deadline())),
+                );
+                watched.extend(
+                    several
+                        .iter()
+                        .map(|all| (all.cancellation_token(), all.deadline())),
+                );
+                one_thread().block_on(join_all(watched.iter().map(async |(token, deadline)| {
+                    let fired = tokio::time::timeout(TTL + PATIENCE / 2, token.cancelled());
+                    fired.await.expect("the token has not fired");
+                    assert!(
+                        *deadline < Instant::now() + TTL / 100,
+                        "the token has fired early"
+                    );
+                })));
+            });
+        }
+        // The parent has gone on renewing its own copies.
+        assert!(earlier.iter().all(|token| !token.is_cancelled()));
+        drop((single, several));
+        runtime.block_on(redlock.drain(PATIENCE)).unwrap();
+    }
 }
 
 #[test]
