@@ -14,8 +14,8 @@ use super::request::LockRequest;
 use crate::error::AcquireError;
 use crate::lock::inspect::{ElectionState, Observer};
 use crate::lock::lease::Lease;
-use crate::lock::lease::leadership::Leadership;
-use crate::lock::lease::scoped::{UnitOutput, WorkEnd, run_under};
+use crate::lock::lease::leadership::{Leadership, lost_term, warn_of_dropped_output};
+use crate::lock::lease::scoped::{UnitOutput, run_under};
 use crate::options::{self, ConfigError};
 use crate::protocol::token::FencingToken;
 use crate::sys::coop::cooperative;
@@ -236,8 +236,12 @@ impl Election {
         };
         let was_stopped = leadership.was_stopped_through_token();
         let mut keeps_output = true;
-        if let WorkEnd::InHolder(check) = WorkEnd::of(&handles) {
-            keeps_output = check.keeps_leaders_output();
+        // If the work has forked, the child gets the output, and does not resign (L12).
+        if !leadership.is_inherited() {
+            if let Some(lost) = lost_term(&leadership) {
+                warn_of_dropped_output(&lost);
+                keeps_output = false;
+            }
             if leadership.is_held() {
                 let _ = leadership.resign().await;
             }
@@ -336,7 +340,7 @@ impl Election {
             ..
         } = &self.request;
         let key = options::key(&redlock.prefix, &resources.0)?;
-        let partition = redlock.begin_call(&resources.0)?;
+        let partition = redlock.partition_for_call(&resources.0)?;
         Ok(Observer {
             key,
             inspector: redlock.inspector(partition),

@@ -88,19 +88,19 @@ impl Inner {
         LockOptions::clone(&self.defaults)
     }
 
-    /// Begins a call on `resource`, and returns its partition, which may still be connecting. Fails in a forked
+    /// Returns the partition for a new call on `resource`, which may still be connecting. Fails in a forked
     /// child that may not use this client, before the call has taken any mutex (L12).
     #[inline]
-    pub(super) fn begin_call(&self, resource: &str) -> Result<&Partition, ConfigError> {
+    pub(super) fn partition_for_call(&self, resource: &str) -> Result<&Partition, ConfigError> {
         if self.context.belongs_to_parent() {
             return Err(ConfigError::Forked);
         }
         Ok(self.partitions.of(resource))
     }
 
-    /// As [`begin_call`](Self::begin_call), and waits until the partition is connected.
+    /// As [`partition_for_call`](Self::partition_for_call), and waits until the partition is connected.
     pub(super) async fn begin_connected(&self, resource: &str) -> Result<&Partition, ConfigError> {
-        let partition = self.begin_call(resource)?;
+        let partition = self.partition_for_call(resource)?;
         partition.context.connected().await;
         Ok(partition)
     }

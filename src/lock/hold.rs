@@ -1,6 +1,7 @@
 //! Joins a lease's claim (the guard that deletes its keys) with the tasks of this process that wait for the lock, so that a release wakes
-//! the next task (W1).
+//! the next task (W1). After a rescue, a hold also has the first client's claim (L13).
 
+use std::mem;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 use crate::node::ReleaseNotice;
 use crate::request::claim::{Claim, ReleaseEffects, ReleaseResult};
 use crate::request::cleanup::DeletionListener;
+use crate::sys::clock::LeaseCount;
 
 /// This process's waiters for a lock, as the lock's holder sees them.
 pub(crate) trait LocalWaiters: DeletionListener {
@@ -25,12 +27,33 @@ pub(crate) trait LocalWaiters: DeletionListener {
 
 /// A held lock's keys, and its local waiters. Dropping a hold releases the lock in the background.
 pub(crate) struct Hold {
-    pub(crate) claim: Box<Claim>,
-    /// `None` for the release of a detached lease.
-    pub(crate) waiters: Option<Arc<dyn LocalWaiters>>,
+    /// The claim of the client that renews the keys.
+    claim: Box<Claim>,
+    /// `None` for the release of a detached lease, and for the second client.
+    waiters: Option<Arc<dyn LocalWaiters>>,
+    /// `Some` after a rescue. Declared last, so that the first client's deletion follows the second client's.
+    former: Option<Box<FormerHold>>,
+}
+
+/// What remains of the first client's part in a lease that was rescued.
+pub(crate) struct FormerHold {
+    /// Sends nothing until the lease has ended, and then repeats the deletion. Only that client can order a
+    /// deletion behind its own late requests (A6), and before its next acquire (T1).
+    hold: Hold,
+    _count: LeaseCount,
+    /// The second client closes when its last lease drops this.
+    _second_client: Arc<dyn Send + Sync>,
 }
 
 impl Hold {
+    pub(crate) fn new(claim: Box<Claim>, waiters: Option<Arc<dyn LocalWaiters>>) -> Hold {
+        Hold {
+            claim,
+            waiters,
+            former: None,
+        }
+    }
+
     /// Deletes the key on all nodes, and returns once the outcome is known (L1). Deletions that are not confirmed by then continue in the
     /// background, also if this future is dropped.
     pub(crate) async fn release(mut self) -> ReleaseResult {
@@ -46,12 +69,40 @@ impl Hold {
     pub(crate) fn detach(&mut self) {
         self.claim.detach();
         self.let_next_waiter_ask();
+        if let Some(former) = &mut self.former {
+            former.hold.detach();
+        }
     }
 
     /// Sets the minimum hold (L4), and records it for the client's shutdown (M4).
     pub(crate) fn keep_for(&mut self, min_hold: Duration) {
         self.claim.keep_for(min_hold);
         self.requester().context().set.connector.record_min_hold(min_hold);
+        if let Some(former) = &mut self.former {
+            former.hold.keep_for(min_hold);
+        }
+    }
+
+    /// Lets `second`, the hold of `second_client` on the same keys, make all further requests (L10).
+    pub(crate) fn move_to(&mut self, second: Hold, second_client: Arc<dyn Send + Sync>) {
+        let _count = second.requester().context().clock.count_lease();
+        let hold = mem::replace(self, second);
+        self.former = Some(Box::new(FormerHold {
+            hold,
+            _count,
+            _second_client: second_client,
+        }));
+    }
+
+    /// Takes the first client's part of a rescued lease. Its deletion is sent when the result is dropped.
+    pub(crate) fn take_former(&mut self) -> Option<Box<FormerHold>> {
+        self.former.take()
+    }
+
+    /// Returns the tasks of the first client that wait for this lock.
+    pub(crate) fn waiters(&self) -> Option<Arc<dyn LocalWaiters>> {
+        let first = self.former.as_ref().map_or(self, |former| &former.hold);
+        first.waiters.clone()
     }
 
     fn effects(&self) -> ReleaseEffects {
@@ -81,6 +132,15 @@ impl Drop for Hold {
             let effects = self.effects();
             self.claim.release_in_background(effects);
         }
+    }
+}
+
+impl Drop for FormerHold {
+    fn drop(&mut self) {
+        // The first client has not seen the renewals, so its cleanup would take the keys for expired.
+        self.hold.requester().assume_renewed();
+        // A drain waits for this deletion, and not for the second client's.
+        self.hold.move_to_latest_view();
     }
 }
 

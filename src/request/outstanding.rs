@@ -83,16 +83,15 @@ impl Outstanding {
             let node = &nodes[number];
             // A server that lost its data is not the member that the node set names, so it may only execute deletions (N10).
             let is_excluded = !self.request().is_unconditional() && nodes.excludes(number);
-            if let Some(fault) = is_excluded.then_some(&Fault::NoMember).or(refusal) {
-                self.expect(number, NodeId::of(node), now, timeout)
-                    .answer(Err(fault.clone()));
-            } else {
-                self.submit(number, node, now, timeout);
+            let responder = self.expect(number, NodeId::of(node), now, timeout);
+            match is_excluded.then_some(&Fault::NoMember).or(refusal) {
+                Some(fault) => responder.answer(Err(fault.clone())),
+                None => node.submit(responder),
             }
         }
     }
 
-    /// Hands the request to one node.
+    /// Hands the request to one node, without the checks and notes of [`send`](Self::send).
     pub(crate) fn submit(&mut self, number: usize, node: &Arc<dyn Voter>, now: Instant, timeout: Duration) {
         node.submit(self.expect(number, NodeId::of(node), now, timeout));
     }

@@ -1,7 +1,6 @@
 //! Leader election for the blocking client.
 
 use std::ops::Deref;
-use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +8,7 @@ use super::driver::{Driver, wait};
 use super::lease::Lease;
 use crate::error::{AcquireError, ReleaseOutcome};
 use crate::lock::inspect::ElectionState;
-use crate::lock::lease::LeaseHandle;
-use crate::lock::lease::scoped::WorkEnd;
+use crate::lock::lease::leadership::{lost_term, warn_of_dropped_output};
 use crate::options::ConfigError;
 use crate::protocol::token::FencingToken;
 
@@ -58,14 +56,18 @@ impl Election {
         loop {
             let leadership = self.campaign()?;
             let output = work(&leadership);
-            let WorkEnd::InHolder(check) = WorkEnd::of(slice::from_ref::<LeaseHandle>(&leadership)) else {
+            // If the work has forked, the child does not campaign (L12).
+            if leadership.is_inherited() {
                 return Ok(output);
-            };
-            let keeps_output = check.keeps_leaders_output();
+            }
+            let lost = lost_term(&leadership);
+            if let Some(lost) = &lost {
+                warn_of_dropped_output(lost);
+            }
             if leadership.was_stopped_through_token() {
                 drop(leadership);
                 wait(self.election.yield_to_others())?;
-            } else if keeps_output {
+            } else if lost.is_none() {
                 return Ok(output);
             }
         }

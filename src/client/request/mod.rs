@@ -143,8 +143,8 @@ impl<R> LockRequest<R> {
         self.scope.clone().or_else(|| self.redlock.installed_scope())
     }
 
-    /// Validates the name of `resource`, and builds the acquire of a call that has `started` then. Sends nothing.
-    pub(super) fn prepare(
+    /// Validates the name of `resource`, and builds the state of a call that began at `started`. Sends nothing.
+    pub(super) fn build_call(
         &self,
         resource: &Arc<str>,
         partition: &Partition,

@@ -12,7 +12,7 @@ use super::{LockRequest, One};
 use crate::error::{AcquireError, LossReason, Lost, Progress, RunError, WaitError};
 use crate::lock::inspect::WaitOutcome;
 use crate::lock::lease::once::refused::MarkReader;
-use crate::lock::lease::scoped::{HasFailed, LossCheck, UnitOutput, WorkEnd, run_and_release, run_under};
+use crate::lock::lease::scoped::{HasFailed, LossCheck, UnitOutput, run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
 use crate::lock::waiting::outage_limit;
 use crate::options::{self, ConfigError};
@@ -330,9 +330,11 @@ impl LockRequest<One> {
         };
         let handles = [lease.handle()];
         let outcome = run_under(&handles, || work(lease.handle()), Result::is_err).await;
-        let WorkEnd::InHolder(check) = WorkEnd::of(&handles) else {
+        // If the work has forked, the child neither marks nor releases (L12).
+        if lease.is_inherited() {
             return outcome.map_err(RunError::Lost)?.map(Some);
-        };
+        }
+        let check = LossCheck::before_release(&handles);
         let error = match outcome {
             Ok(Ok(output)) => {
                 mark_and_release(lease, check, &occurrence).await?;

@@ -48,7 +48,7 @@ impl LockRequest<Several> {
                 }
                 .into());
             }
-            let partitions = names.iter().map(|name| self.redlock.begin_call(name));
+            let partitions = names.iter().map(|name| self.redlock.partition_for_call(name));
             let partitions = partitions.collect::<Result<Vec<_>, _>>()?;
             partitions[0].context.connected().await;
             let mut settings = self.settings(partitions[0])?;
@@ -64,7 +64,7 @@ impl LockRequest<Several> {
             let parts: Result<_, _> = names
                 .iter()
                 .zip(partitions)
-                .map(|(name, partition)| self.prepare(name, partition, settings, started))
+                .map(|(name, partition)| self.build_call(name, partition, settings, started))
                 .collect();
             let acquiring = match self.scope() {
                 Some(scope) => Box::pin(scope.acquire(parts?)),

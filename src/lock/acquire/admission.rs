@@ -1,5 +1,7 @@
 //! Waits for the admission of an attempt (O1, O4).
 
+use std::task::Waker;
+
 use tokio::time::Instant;
 
 use super::AcquireCall;
@@ -9,13 +11,24 @@ use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, NodeState};
 use crate::request::Voter;
+use crate::request::admission::waiting::WaitingCall;
 use crate::request::admission::{Admission, Demand, Lane, Shed};
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans;
 
 impl AcquireCall {
+    /// Gives a new call a place in the backlog, or sheds the call. The guard times the call for the metrics.
+    #[inline(always)]
+    pub(crate) fn join_backlog(self, task: &Waker) -> Result<(WaitingCall, OutcomeGuard), AcquireError> {
+        let metric = OutcomeGuard::acquire(self.settings.label);
+        match self.context.admission.join(self.demand(1), task) {
+            Ok(waiting) => Ok((waiting, metric)),
+            Err(shed) => Err(self.shed(shed, metric)),
+        }
+    }
+
     /// Ends a new call that was not admitted, and logs that.
-    pub(super) fn shed(self, shed: Shed, pending: OutcomeGuard) -> AcquireError {
+    pub(crate) fn shed(self, shed: Shed, metric: OutcomeGuard) -> AcquireError {
         let span = spans::acquire(&self.resource, self.settings.label);
         let _entered = span.enter();
         let error = match shed {
@@ -27,7 +40,7 @@ impl AcquireCall {
             },
             Shed::Outage => self.error(self.not_admitted(shed), None),
         };
-        pending.ended(error.kind());
+        metric.ended(error.kind());
         log_failure(&span, &error);
         error
     }

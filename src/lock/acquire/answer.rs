@@ -162,11 +162,11 @@ fn choose_error(
 /// caller's, whose fields must stay as they are.
 pub(super) fn report<T>(
     span: &Span,
-    pending: OutcomeGuard,
+    metric: OutcomeGuard,
     outcome: Result<T, AcquireError>,
     log: fn(&Span, &T),
 ) -> Result<T, AcquireError> {
-    pending.ended(outcome.as_ref().map_or_else(AcquireError::kind, |_| "acquired"));
+    metric.ended(outcome.as_ref().map_or_else(AcquireError::kind, |_| "acquired"));
     outcome
         .inspect(|acquired| log(span, acquired))
         .inspect_err(|error| log_failure(span, error))

@@ -199,11 +199,8 @@ impl Attach<'_> {
             Duration::ZERO,
         );
         let (resource, token) = (self.detached.resource.clone(), self.detached.token);
-        let mut claim = Hold {
-            claim: Claim::on_all_nodes(requester),
-            waiters: Some(waiters),
-        };
-        claim.set_span(spans::hold(
+        let mut hold = Hold::new(Claim::on_all_nodes(requester), Some(waiters));
+        hold.set_span(spans::hold(
             &Span::current(),
             &resource,
             settings.label,
@@ -211,7 +208,7 @@ impl Attach<'_> {
         ));
         let grant = Grant {
             leases: self.leases.clone(),
-            claim,
+            hold,
             votes,
             token,
             started: round.t0,
@@ -429,12 +426,9 @@ impl Attach<'_> {
         }
         let requester = self.requester();
         let min_hold = self.min_hold_left();
-        let mut claim = Hold {
-            claim: Claim::on_all_nodes(requester),
-            waiters: None,
-        };
-        claim.keep_for(min_hold);
-        release::release_claim(claim, true, Instant::now() + min_hold)
+        let mut hold = Hold::new(Claim::on_all_nodes(requester), None);
+        hold.keep_for(min_hold);
+        release::release_on_old_and_new_nodes(hold, Instant::now() + min_hold)
             .await
             .outcome
     }

@@ -34,11 +34,20 @@ use crate::sys::metrics::{self, Label};
 use crate::sys::spans::{self, Instrument, Span};
 
 impl AcquireCall {
-    /// Tries to acquire the lock, or any permit of the semaphore, without waiting for a holder.
-    pub(super) async fn attempt(&self, _: Admission, plan: &AttemptPlan) -> Result<Lease, AttemptFailure> {
-        match self.settings.kind.limit() {
-            Some(limit) => Box::pin(self.search_permit(limit, plan)).await,
-            None => self.retry_if_transient(None, plan).await,
+    /// Makes an attempt, and a second one if the first failed for a transient reason. For a semaphore, does that for
+    /// each permit that may be free.
+    pub(super) async fn attempt_with_retry(
+        &self,
+        _: Admission,
+        plan: &AttemptPlan,
+    ) -> Result<Lease, AttemptFailure> {
+        // The rare steps are boxed, so that the future of a successful attempt is small.
+        if let Some(limit) = self.settings.kind.limit() {
+            return Box::pin(self.search_permit(limit, plan)).await;
+        }
+        match self.run_logged_attempt(self.new_owner(None), plan.queue).await {
+            Err(failure) => Box::pin(self.retry_if_transient(failure, None, plan)).await,
+            lease => lease,
         }
     }
 
@@ -49,7 +58,11 @@ impl AcquireCall {
         let mut skipped = 0;
         loop {
             let search = self.queues.search(&self.queue_id, wanted);
-            let outcome = self.retry_if_transient(Some(search.permit), plan).await;
+            let permit = Some(search.permit);
+            let outcome = match self.run_logged_attempt(self.new_owner(permit), plan.queue).await {
+                Err(failure) => Box::pin(self.retry_if_transient(failure, permit, plan)).await,
+                lease => lease,
+            };
             let refusal_reason = outcome
                 .as_ref()
                 .err()
@@ -68,30 +81,25 @@ impl AcquireCall {
         }
     }
 
-    /// Makes an attempt, and a second one if the first failed for a transient reason.
+    /// Returns the owner token for a new attempt (A1).
+    #[inline(always)]
+    fn new_owner(&self, permit: Option<u16>) -> OwnerToken {
+        let owner = self.context.owner();
+        permit.map_or(owner, |number| owner.with_permit(number))
+    }
+
+    /// Makes a second attempt if `failure` is transient. Otherwise returns `failure`.
     async fn retry_if_transient(
         &self,
+        failure: AttemptFailure,
         permit: Option<u16>,
         plan: &AttemptPlan,
     ) -> Result<Lease, AttemptFailure> {
-        let new_owner = move || match permit {
-            Some(number) => self.context.owner().with_permit(number),
-            None => self.context.owner(),
-        };
-        match self.run_and_log(new_owner(), plan.queue).await {
-            // Boxed, so that the future of a successful attempt is small.
-            Err(failure) => {
-                Box::pin(async move {
-                    if !self.is_transient(&failure).await {
-                        return Err(failure);
-                    }
-                    self.admit_retry(&failure, 1).await?;
-                    self.run_and_log(new_owner(), plan.queue).await
-                })
-                .await
-            }
-            lease => lease,
+        if !self.is_transient(&failure).await {
+            return Err(failure);
         }
+        self.admit_retry(&failure, 1).await?;
+        self.run_logged_attempt(self.new_owner(permit), plan.queue).await
     }
 
     /// Returns whether an immediate retry may succeed. May wait for nodes that are connecting (D3).
@@ -122,7 +130,7 @@ impl AcquireCall {
     }
 
     /// Makes one attempt with this owner token, and logs it. The requests are sent when the future is first polled.
-    pub(super) async fn run_and_log(
+    pub(super) async fn run_logged_attempt(
         &self,
         owner: OwnerToken,
         queue: Option<QueueChange>,
@@ -150,7 +158,7 @@ impl AcquireCall {
     ) -> BoxFuture<'_, Result<Lease, AttemptFailure>> {
         pin_in_place(move || async move {
             let (settings, clock) = (&self.settings, &self.context.clock);
-            // Declared before `claim`, so that the scope's other tasks hear of a failure after the deletion (S3).
+            // Declared before `pending`, so that the scope's other tasks hear of a failure after the deletion (S3).
             let may_park = || {
                 matches!(
                     queue,
@@ -161,8 +169,8 @@ impl AcquireCall {
                 )
             };
             let listed = self.in_scope.as_ref().map(|scope| scope.list(owner, may_park()));
-            // Send the acquire to all nodes (A2). Every early return drops `claim`, which deletes the keys (A6).
-            let mut claim = PendingClaim::acquire(
+            // Send the acquire to all nodes (A2). Every early return drops `pending`, which deletes the keys (A6).
+            let mut pending = PendingClaim::acquire(
                 &self.context,
                 &self.cleanup,
                 self.key.clone(),
@@ -171,16 +179,16 @@ impl AcquireCall {
                 settings,
             );
             if self.retry.is_contended() {
-                let nodes = claim.round.nodes().members().len();
-                claim.set_deletion_listener(self.queues.dropped_attempt(&self.queue_id, nodes));
+                let nodes = pending.round.nodes().members().len();
+                pending.set_deletion_listener(self.queues.dropped_attempt(&self.queue_id, nodes));
             }
             // A waiter for a busy lock may ask the nodes to park its request: to keep it if it is refused, for the holder's release to
             // execute. The nodes do so only for the next waiter in the queue (P1).
-            if let Some(limit) = claim.round.outstanding.request().parking_limit() {
-                claim = Box::pin(self.await_release(claim, limit)).await?;
+            if let Some(limit) = pending.round.outstanding.request().parking_limit() {
+                pending = Box::pin(self.await_release(pending, limit)).await?;
             }
-            if self.await_quorum(&mut claim).await != Verdict::Won {
-                let failure = Box::pin(self.accept_refusal(&mut claim)).await;
+            if self.await_quorum(&mut pending).await != Verdict::Won {
+                let failure = Box::pin(self.accept_refusal(&mut pending)).await;
                 if let Some(listed) = &listed
                     && failure.is_held()
                 {
@@ -189,16 +197,16 @@ impl AcquireCall {
                 return Err(failure);
             }
             let (token, votes) = if settings.fencing {
-                certify::certify(&mut claim, settings).await
+                certify::certify(&mut pending, settings).await
             } else {
-                (None, claim.round.votes())
+                (None, pending.round.votes())
             };
             // The validity counts from before the request was sent, so the elapsed time is subtracted.
             // Nothing is awaited on the way to success from here on, so this check of the deadline stays valid (A5).
-            let started = claim.round.t0;
+            let started = pending.round.t0;
             let now = clock.now();
             if now >= started + settings.first_validity() {
-                return Err(AttemptFailure::new(FailureKind::TooLate, votes, &claim.round));
+                return Err(AttemptFailure::new(FailureKind::TooLate, votes, &pending.round));
             }
             if settings.fencing && token.is_none() {
                 let kind = if votes.responsive() {
@@ -206,73 +214,72 @@ impl AcquireCall {
                 } else {
                     FailureKind::NoQuorum
                 };
-                return Err(AttemptFailure::new(kind, votes, &claim.round));
+                return Err(AttemptFailure::new(kind, votes, &pending.round));
             }
             // A node may have been flushed or replaced since it granted the lock.
-            if claim.round.void_stale_votes() {
+            if pending.round.void_stale_votes() {
                 return Err(AttemptFailure::new(
                     FailureKind::NoQuorum,
-                    claim.round.votes(),
-                    &claim.round,
+                    pending.round.votes(),
+                    &pending.round,
                 ));
             }
             // On a node whose clock has jumped forward, the key expires before the deadline.
-            let expiries = key_expiries(&claim.round, &votes, settings.validity);
-            if now >= kept_until(&claim.round, &expiries) {
-                let failure = AttemptFailure::new(FailureKind::ClocksJumped, votes, &claim.round);
+            let expiries = key_expiries(&pending.round, &votes, settings.validity);
+            if now >= kept_until(&pending.round, &expiries) {
+                let failure = AttemptFailure::new(FailureKind::ClocksJumped, votes, &pending.round);
                 // Wait for the deletion, or these keys would block the retry.
-                Box::pin(claim.release()).await;
+                Box::pin(pending.release()).await;
                 return Err(failure);
             }
-            Ok(self.start_lease(claim, token, votes, expiries, listed))
+            Ok(self.start_lease(pending, token, votes, expiries, listed))
         })
     }
 
     /// Waits until the attempt has won, or must release its partial grants (A4). By then, a quorum has replied, or no quorum can reply.
     ///
-    /// Cancel safe: keys that were set are deleted when `claim` is dropped.
-    async fn await_quorum(&self, claim: &mut PendingClaim) -> Verdict {
-        claim.round.settle(|tally| tally.responsive().is_some()).await;
-        if split_vote::round_status(&claim.round) != RoundStatus::Decided {
+    /// Cancel safe: keys that were set are deleted when `pending` is dropped.
+    async fn await_quorum(&self, pending: &mut PendingClaim) -> Verdict {
+        pending.round.settle(|tally| tally.responsive().is_some()).await;
+        if split_vote::round_status(&pending.round) != RoundStatus::Decided {
             // A quorum has replied, but some nodes have refused. Wait for further replies, or break the tie (W3).
             // Boxed, so that this rare case does not make every attempt's future larger.
-            Box::pin(self.resolve_split(claim)).await;
+            Box::pin(self.resolve_split(pending)).await;
         }
-        claim.round.tally().verdict()
+        pending.round.tally().verdict()
     }
 
     /// Turns a claim that has passed all checks into a lease.
     #[inline(always)]
     fn start_lease(
         &self,
-        claim: PendingClaim,
+        pending: PendingClaim,
         token: Option<FencingToken>,
         votes: Votes,
         expiries: Expiries,
         listed: Option<Listed>,
     ) -> Lease {
         let settings = &self.settings;
-        let started = claim.round.t0;
-        let parked_for = claim.round.parked_for;
+        let started = pending.round.t0;
+        let parked_for = pending.round.parked_for;
         if parked_for.is_some() && !self.retry.is_contended() {
             metrics::contended(settings.label);
         }
-        let round_trip = claim.round.round_trip();
+        let round_trip = pending.round.round_trip();
         let waiters = self.queues.granted(
             &self.queue_id,
-            claim.owner(),
-            claim.entry(),
+            pending.owner(),
+            pending.entry(),
             settings.location,
             round_trip,
             self.retry.deadline.within(),
         );
-        let mut hold = Hold {
-            claim: claim.win(token),
-            waiters: Some(match listed {
-                Some(listed) => listed.won(waiters),
-                None => waiters,
-            }),
+        let claim = pending.win(token);
+        let waiters = match listed {
+            Some(listed) => listed.won(waiters),
+            None => waiters,
         };
+        let mut hold = Hold::new(claim, Some(waiters));
         hold.set_span(spans::hold(
             &self.caller,
             &self.resource,
@@ -281,7 +288,7 @@ impl AcquireCall {
         ));
         let grant = Grant {
             leases: self.leases.clone(),
-            claim: hold,
+            hold,
             votes,
             token,
             started,

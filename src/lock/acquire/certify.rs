@@ -24,10 +24,10 @@ use crate::sys::metrics;
 /// Cancel safe: a raise that was sent may still be executed, but it only increases a counter, and only while the node has this attempt's
 /// key.
 pub(super) async fn certify(
-    claim: &mut PendingClaim,
+    pending: &mut PendingClaim,
     settings: &LockSettings,
 ) -> (Option<FencingToken>, Votes) {
-    let acquire = &claim.round;
+    let acquire = &pending.round;
     let mut certification = Certification::new(acquire.nodes().lists());
     for (node, answer) in acquire.answers().enumerate() {
         if let Some(answer) = answer {
@@ -38,17 +38,17 @@ pub(super) async fn certify(
         return (Some(token), acquire.votes());
     }
     // Boxed, because a second round is rare, and every attempt's future would have to make room for it.
-    Box::pin(raise_lagging(claim, settings, certification)).await
+    Box::pin(raise_lagging(pending, settings, certification)).await
 }
 
 /// Raises the lagging counters, and collects slow nodes' replies to the acquire, until a token is certified or none can be.
 async fn raise_lagging(
-    claim: &mut PendingClaim,
+    pending: &mut PendingClaim,
     settings: &LockSettings,
     mut certification: Certification,
 ) -> (Option<FencingToken>, Votes) {
     let timeout = settings.request_timeout;
-    let acquire = &claim.round;
+    let acquire = &pending.round;
     let until = acquire.started + settings.validity;
     let nodes = acquire.answers().len();
     let mut requested_tokens: Vec<Option<FencingToken>> = vec![None; nodes];
@@ -67,9 +67,9 @@ async fn raise_lagging(
                         metrics::token_raised(settings.label);
                     }
                     target = Some(token);
-                    timer.set(claim.round.sleep_until(until.min(Instant::now() + timeout)));
+                    timer.set(pending.round.sleep_until(until.min(Instant::now() + timeout)));
                 }
-                let was_resent = |node: &usize| settings.counts_in_table && claim.was_sent_twice(*node);
+                let was_resent = |node: &usize| settings.counts_in_table && pending.was_sent_twice(*node);
                 let resent = certification.behind(token).find(was_resent);
                 if let Some(node) = resent {
                     // The acquire was sent twice, and the delayed first copy may set the key again after another attempt has certified this
@@ -85,7 +85,7 @@ async fn raise_lagging(
                         continue;
                     }
                     requested_tokens[node] = target;
-                    raises.push(claim.raise(node, token, timeout));
+                    raises.push(pending.raise(node, token, timeout));
                 }
             }
             CertifyStep::Wait => {}
@@ -94,19 +94,19 @@ async fn raise_lagging(
             biased;
             Some((node, answer)) = raises.next() => {
                 if let Err(Fault::OtherView(view)) = &answer {
-                    claim.round.context().set.learn(view);
+                    pending.round.context().set.learn(view);
                 }
                 record_answer(&mut certification, node, &answer);
                 raise_answers.push((node, answer));
             }
             // A slow node's reply to the acquire. If its counter equals the token, it may complete the quorum before any raise does.
-            Some(node) = claim.round.next_answer() => match claim.round.answer(node) {
+            Some(node) = pending.round.next_answer() => match pending.round.answer(node) {
                 Some(answer) => record_answer(&mut certification, node, answer),
                 None => certification.exclude(node),
             },
             () = &mut timer => {
                 // Give up on nodes that have not replied (F3). Those whose counters are at or above the token may still form a quorum.
-                for node in claim.round.time_out() {
+                for node in pending.round.time_out() {
                     certification.exclude(node);
                 }
                 let unanswered: Vec<usize> = target.map_or_else(Vec::new, |token| certification.behind(token).collect());
@@ -117,7 +117,7 @@ async fn raise_lagging(
             }
         }
     };
-    let mut votes = claim.round.votes();
+    let mut votes = pending.round.votes();
     for (node, answer) in raise_answers {
         votes.replace_answer(node, public_answer(&answer));
     }

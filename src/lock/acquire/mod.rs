@@ -1,10 +1,11 @@
 //! Acquires locks: makes attempts (A1 to A6), and waits between them (W1, W2).
 //!
-//! Start at `run_attempt` in `attempt.rs`. This directory connects `src/request/claim/` and `lease/` with `waiting/`.
+//! A call begins in `call.rs`, and the Redlock algorithm is `run_attempt` in `attempt.rs`.
+//! This directory connects `src/request/claim/` and `lease/` with `waiting/`.
 //!
 //! | file | job |
 //! |---|---|
-//! | `call.rs` | the whole call: be admitted, attempt, resolve a split, wait, and answer |
+//! | `call.rs` | the whole call: attempt, wait, attempt again, and answer |
 //! | `admission.rs` | waits until the nodes have room for an attempt |
 //! | `attempt.rs` | one attempt, from the request to the lease |
 //! | `split_vote.rs` | breaks the tie if several contenders have grants, and none has a quorum |

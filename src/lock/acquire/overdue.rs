@@ -8,11 +8,29 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::AcquireCall;
+use crate::error::AcquireError;
+use crate::lock::failure::{AttemptFailure, FailureKind};
+use crate::lock::lease::Lease;
 use crate::lock::lease::shared::SharedLease;
 use crate::sys::join::join_all;
-use crate::sys::timer::timeout;
+use crate::sys::timer::{sleep_until, timeout};
 
 impl AcquireCall {
+    /// Renews a new lease that has missed a renewal, and returns it if it is still held. Otherwise counts a failed
+    /// attempt, and returns `None` when the next attempt is due, or the error if the call gives up.
+    pub(super) async fn renew_or_back_off(&mut self, lease: Lease) -> Result<Option<Lease>, AcquireError> {
+        lease.unused_during(self.renew_overdue(&[lease.shared()])).await;
+        if lease.is_held() {
+            return Ok(Some(lease));
+        }
+        let failure = AttemptFailure::after(FailureKind::TooLate, lease.votes().clone());
+        lease.mark_unused();
+        drop(lease);
+        let retry_at = self.record_failure(failure)?;
+        sleep_until(&self.context.runtime, retry_at).await;
+        Ok(None)
+    }
+
     /// Renews those of the `leases` that have missed a renewal. The caller must then check that they are still held.
     pub(super) async fn renew_overdue(&self, leases: &[&Arc<SharedLease>]) {
         while leases.iter().any(|lease| lease.has_missed_renewal()) {

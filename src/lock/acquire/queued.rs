@@ -45,7 +45,7 @@ impl WaitState {
 
 impl AcquireCall {
     /// Returns whether the call must first wait for this client's holder or waiters.
-    pub(super) fn is_behind_own_tasks(&self) -> bool {
+    pub(crate) fn is_behind_own_tasks(&self) -> bool {
         !self.retry.deadline.is_single_attempt() && self.queues.is_busy(&self.queue_id)
     }
 

@@ -59,17 +59,17 @@ impl Evidence {
 
 impl AcquireCall {
     /// Ends an attempt that got no quorum of grants.
-    pub(super) async fn accept_refusal(&self, claim: &mut PendingClaim) -> AttemptFailure {
-        let was_just_queued = claim.entry().is_some() && claim.round.parked_for.is_none();
-        if was_just_queued && claim.round.tally().responsive() == Some(true) {
+    pub(super) async fn accept_refusal(&self, pending: &mut PendingClaim) -> AttemptFailure {
+        let was_just_queued = pending.entry().is_some() && pending.round.parked_for.is_none();
+        if was_just_queued && pending.round.tally().responsive() == Some(true) {
             // Wait briefly for the slower nodes. Ending now would cancel the requests that add this waiter to their queues, and each node
             // that has not answered would need a deletion, in case it has set the key.
-            let limit = SLOW_REPLIES.max(claim.round.round_trip());
-            timeout(&self.context.runtime, limit, claim.round.settle(|_| false)).await;
+            let limit = SLOW_REPLIES.max(pending.round.round_trip());
+            timeout(&self.context.runtime, limit, pending.round.settle(|_| false)).await;
         }
 
-        let round = &claim.round;
-        let (mut votes, reason) = (round.votes(), claim.refusal_reason());
+        let round = &pending.round;
+        let (mut votes, reason) = (round.votes(), pending.refusal_reason());
         let (own_keys, votes_with_faults) = self.delete_own_keys_again(round, &votes);
         let evidence = Evidence {
             is_responsive: votes.responsive(),

@@ -33,12 +33,12 @@ enum Rival {
 
 impl AcquireCall {
     /// Waits for further replies, or resends the acquire, until the attempt has won or must release its partial grants.
-    pub(super) async fn resolve_split(&self, claim: &mut PendingClaim) {
+    pub(super) async fn resolve_split(&self, pending: &mut PendingClaim) {
         let mut repeats = 0;
         loop {
-            let role = self.role(claim, repeats);
-            let phase = self.phase(claim);
-            let round = &mut claim.round;
+            let role = self.role(pending, repeats);
+            let phase = self.phase(pending);
+            let round = &mut pending.round;
             let until_late = self
                 .replies_are_late_at(round)
                 .saturating_duration_since(Instant::now());
@@ -70,14 +70,14 @@ impl AcquireCall {
         }
     }
 
-    fn phase(&self, claim: &PendingClaim) -> Phase {
-        match claim.refusal_reason() {
+    fn phase(&self, pending: &PendingClaim) -> Phase {
+        match pending.refusal_reason() {
             // Whatever the deadline, another attempt follows, for the permit that the nodes report as free.
             Some(RefusalReason::Permit { next_free: Some(_) }) => Phase::Waiting,
             _ => self
                 .retry
                 .deadline
-                .phase(claim.round.started, self.round_trip(claim.round.round_trip())),
+                .phase(pending.round.started, self.round_trip(pending.round.round_trip())),
         }
     }
 
@@ -106,13 +106,13 @@ impl AcquireCall {
         normally_late_at + self.retry.rivals.seen_for(&round.votes(), round.started)
     }
 
-    fn role(&self, claim: &PendingClaim, repeats: u32) -> Role {
-        let round = &claim.round;
+    fn role(&self, pending: &PendingClaim, repeats: u32) -> Role {
+        let round = &pending.round;
         if round.asked().any(|node| is_refusal_by_other_library(round, node)) {
             return Role::WithoutTieBreak;
         }
         // A node that has connected since this attempt began can vote only in a new attempt, so the winner then starts again, too (M7).
-        if is_tie_break_winner(claim)
+        if is_tie_break_winner(pending)
             && !has_returned_node(&round.votes(), self.settings.guard, &self.context)
         {
             return Role::Winner { repeats };
@@ -191,20 +191,20 @@ fn rival(attempt: &Round, node: usize) -> Option<Rival> {
     })
 }
 
-fn is_tie_break_winner(claim: &PendingClaim) -> bool {
+fn is_tie_break_winner(pending: &PendingClaim) -> bool {
     // Queued waiters need no tie-break, because the nodes prefer the oldest queue entry. A semaphore's waiters are the exception: the nodes
     // may grant several of them at once, and those may ask for the same permit.
-    if claim.entry().is_some_and(|entry| entry.kind.limit().is_none()) {
+    if pending.entry().is_some_and(|entry| entry.kind.limit().is_none()) {
         return false;
     }
-    let attempt = &claim.round;
+    let attempt = &pending.round;
     let members = attempt.nodes().lists().members();
     let has_grant = members
         .clone()
         .any(|node| attempt.outcome(node).is_some_and(|outcome| outcome.is_grant()));
     if !has_grant
         || attempt.tally().lacks_only_target()
-        || claim.refusal_reason().is_some_and(RefusalReason::is_final)
+        || pending.refusal_reason().is_some_and(RefusalReason::is_final)
     {
         return false;
     }
@@ -214,7 +214,7 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
             // The key is left over from this client's earlier attempt or lease. A new attempt follows its deletion (A6).
             Some(Refusal {
                 holder: Some(holder), ..
-            }) if claim.is_deleting(node, holder) => return false,
+            }) if pending.is_deleting(node, holder) => return false,
             Some(Refusal {
                 holder: Some(holder), ..
             }) => rivals.push(holder),
@@ -224,7 +224,7 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
             _ => {}
         }
     }
-    wins_tie_break(claim.owner(), rivals.into_iter())
+    wins_tie_break(pending.owner(), rivals.into_iter())
 }
 
 /// Returns whether the node refused because the key holds something other than an owner token of this library.

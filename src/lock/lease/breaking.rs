@@ -125,7 +125,7 @@ impl DeletionWatch {
         let tracked = lease
             .lock()
             .keys()
-            .map(|claim| Arc::downgrade(claim.requester().tracked()));
+            .map(|hold| Arc::downgrade(hold.requester().tracked()));
         let sink = Arc::new(DeletionSink {
             owner: lease.owner,
             tracked: tracked.unwrap_or_default(),

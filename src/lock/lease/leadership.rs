@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::shared::SharedLease;
 use super::{Lease, LeaseHandle, Left};
-use crate::error::ReleaseOutcome;
+use crate::error::{ExtendError, Lost, ReleaseOutcome};
 use crate::protocol::token::FencingToken;
 use crate::request::{Operation, Request};
 use crate::sys::log;
@@ -165,4 +165,21 @@ async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
             () = warn => {}
         }
     }
+}
+
+/// Returns how a leader has lost its term. `None` within the term, and after a resignation (V4).
+pub(crate) fn lost_term(lease: &LeaseHandle) -> Option<Lost> {
+    let ended = lease.check().err()?;
+    matches!(lease.shared.ended_error(), ExtendError::Lost(_)).then_some(ended)
+}
+
+/// Logs that `lead` drops its work's output, which may be an error that nobody else has seen (V4).
+pub(crate) fn warn_of_dropped_output(lost: &Lost) {
+    log::warn!(
+        target: LOG_TARGET,
+        resource = &*lost.resource,
+        cause = %lost.reason,
+        "the leader's work returned after its term was lost, so its output is dropped, and this process \
+         campaigns again"
+    );
 }

@@ -443,7 +443,7 @@ impl LeaseHandle {
     }
 
     /// Returns whether this is a forked child, and an ancestor has acquired the lock (L12).
-    fn is_inherited(&self) -> bool {
+    pub(crate) fn is_inherited(&self) -> bool {
         self.shared.origin.is_inherited()
     }
 

@@ -2,8 +2,8 @@
 //!
 //! All three have the same steps:
 //! 1. The `Lease` stops being an owner. Only the last owner of a nested lock goes on.
-//! 2. `SharedLease::give_up` ends the lease, which stops the watchdog, and returns the claim on the keys.
-//! 3. The claim is released, dropped or detached, as `src/lock/hold.rs` shows.
+//! 2. `SharedLease::give_up` ends the lease, which stops the watchdog, and returns the `Hold` on the keys.
+//! 3. The hold is released, dropped or detached, as `src/lock/hold.rs` shows.
 
 use std::mem;
 use std::pin::pin;
@@ -15,7 +15,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::rescue::keys::Keys;
 use super::shared::{LOG_TARGET, SharedLease};
 use super::state::GivenUp;
 use super::{DetachedLease, Lease, LeaseHandle, Left};
@@ -95,15 +94,15 @@ impl SharedLease {
     pub(super) fn detach(&self) -> bool {
         self.is_detached.store(true, SeqCst);
         match self.give_up() {
-            GivenUp::Held(keys) => {
+            GivenUp::Held(mut hold) => {
                 self.clients.first.clock().lease_detached();
                 self.client().clock.lease_detached();
-                keys.detach();
+                hold.detach();
                 metrics::released(self.label, "detached");
                 true
             }
-            GivenUp::Lost(keys) => {
-                keys.detach();
+            GivenUp::Lost(mut hold) => {
+                hold.detach();
                 false
             }
             GivenUp::NoKeys => false,
@@ -144,9 +143,9 @@ impl Drop for Lease {
             }
         }
         let given_up = lease.give_up();
-        if let GivenUp::Held(claim) = &given_up {
+        if let GivenUp::Held(hold) = &given_up {
             metrics::released(lease.label, "dropped");
-            let (span, held_ms) = (claim.span().clone(), lease.held_ms());
+            let (span, held_ms) = (hold.span().clone(), lease.held_ms());
             reports::safely(move || {
                 let _entered = span.enter();
                 log::debug!(target: LOG_TARGET, held_ms, "lease dropped; releasing it in the background");
@@ -182,8 +181,8 @@ impl LeaseHandle {
         pin_in_place(move || async move {
             let metric = OutcomeGuard::release(lease.label);
             let may_be_connecting = lease.leave_ended_runtime();
-            // If the lease was lost, its claim is dropped here, which deletes the remaining keys in the background.
-            let GivenUp::Held(keys) = lease.give_up() else {
+            // If the lease was lost, its hold is dropped here, which deletes the remaining keys in the background.
+            let GivenUp::Held(mut hold) = lease.give_up() else {
                 metric.ended(ReleaseOutcome::AlreadyGone.kind());
                 return ReleaseOutcome::AlreadyGone;
             };
@@ -191,15 +190,15 @@ impl LeaseHandle {
                 Box::pin(lease.client().connected()).await;
             }
             // The first client's deletion must follow the outcome, or this release might find no key (E7).
-            let Keys { hold: claim, former } = keys;
-            let span = spans::release(claim.span());
+            let former = hold.take_former();
+            let span = spans::release(hold.span());
             let ReleaseResult { outcome, denial } = if lease.lock().view().lists().is_joint() {
                 let keep_until = lease.instant(lease.started + lease.settings().min_hold);
                 // Boxed, so that this rare case does not make every release's future larger.
-                Box::pin(release_claim(claim, true, keep_until).instrument(span.clone())).await
+                Box::pin(release_on_old_and_new_nodes(hold, keep_until).instrument(span.clone())).await
             } else {
                 // Pinned first, so that `instrument` does not copy the large future.
-                pin!(claim.release()).instrument(span.clone()).await
+                pin!(hold.release()).instrument(span.clone()).await
             };
             drop(former);
             if matches!(outcome, ReleaseOutcome::Uncertain(_)) && lease.runtime().has_ended() {
@@ -219,20 +218,16 @@ impl LeaseHandle {
 
 /// Deletes the keys of a lease. `keep_until` is the end of its minimum hold.
 ///
-/// While the node set is changing, keys on either the old or the new nodes block the lock (N3). If the key may have been copied to the
-/// new nodes, the release therefore also waits for a quorum of them.
-pub(crate) async fn release_claim(
-    claim: Hold,
-    may_be_on_new_nodes: bool,
-    keep_until: Instant,
-) -> ReleaseResult {
-    let requester = claim.requester();
-    if !may_be_on_new_nodes || !requester.context().nodes().lists().is_joint() {
-        return claim.release().await;
+/// While the node set is changing, keys on either the old or the new nodes block the lock (N3). The key may have been copied to the
+/// new nodes, so the release also waits for a quorum of them.
+pub(crate) async fn release_on_old_and_new_nodes(hold: Hold, keep_until: Instant) -> ReleaseResult {
+    let requester = hold.requester();
+    if !requester.context().nodes().lists().is_joint() {
+        return hold.release().await;
     }
     let (context, limit) = (requester.context().clone(), requester.release_timeout);
     let request = Request::silent_deletion(requester.key().clone(), requester.owner(), Some(keep_until));
-    let result = claim.release().await;
+    let result = hold.release().await;
     if result.outcome != ReleaseOutcome::Released {
         return result;
     }

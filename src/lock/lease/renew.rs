@@ -12,10 +12,10 @@ use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::note;
-use super::rescue::keys::Keys;
 use super::shared::{LOG_TARGET, SharedLease};
 use super::state::Extension;
 use crate::error::{ExtendError, LossReason};
+use crate::lock::hold::Hold;
 use crate::node::Fault;
 use crate::node::votes::Votes;
 use crate::options::{ConfigError, LockSettings};
@@ -221,14 +221,14 @@ fn may_repair_to_quorum(lease: &SharedLease, round: &Round) -> bool {
     let is_view_settled = !nodes.lists().is_joint() && nodes.version() == state.view().version();
     let is_intact = state
         .keys_if_held(lease.now())
-        .is_some_and(|claim| !claim.requester().tracked().lock().may_be_broken);
+        .is_some_and(|hold| !hold.requester().tracked().lock().may_be_broken);
     has_quorum && is_view_settled && is_intact
 }
 
 /// Returns whether the node lacks the key, or has one that only the rescue has made unchecked (L13).
 fn counts_as_missing(lease: &SharedLease, round: &Round, node: usize) -> bool {
-    let is_only_unread = |keys: &Keys| {
-        let mut tracked = keys.requester().tracked().lock();
+    let is_only_unread = |hold: &Hold| {
+        let mut tracked = hold.requester().tracked().lock();
         tracked.on(NodeId::of(&round.nodes()[node])).is_only_unread()
     };
     match round.outcome(node) {
@@ -330,11 +330,11 @@ fn send_repair(lease: &SharedLease, round: &Round, node: usize) -> Option<Outsta
     let (now, mut settings) = (lease.now(), *state.settings());
     // So the node rejects a repair that arrives after the lease's deadline (A9).
     settings.request_timeout = settings.request_timeout.min(state.remaining(now));
-    let claim = state.keys_if_held(now)?;
-    if claim.requester().nodes().version() != round.nodes().version() || !lease.clients.is_current(round) {
+    let hold = state.keys_if_held(now)?;
+    if hold.requester().nodes().version() != round.nodes().version() || !lease.clients.is_current(round) {
         return None;
     }
-    Some(claim.requester().repair(node, &settings))
+    Some(hold.requester().repair(node, &settings))
 }
 
 /// Goes through all replies to an extension, including those still to come. Calls `repair` for each node that lacks the key

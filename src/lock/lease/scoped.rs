@@ -12,7 +12,6 @@ use super::LeaseHandle;
 use super::long_poll::PollTimer;
 use super::shared::SharedLease;
 use crate::error::{ExtendError, Lost, Progress, ReleaseOutcome};
-use crate::sys::log;
 use crate::sys::timer::timeout;
 
 /// Work is cancelled at least this long before the deadline, because timers fire up to a millisecond or two late.
@@ -67,32 +66,12 @@ pub(crate) async fn run_and_release<W: Future>(
     release: impl Future<Output = ReleaseOutcome>,
 ) -> Result<W::Output, Lost> {
     let outcome = run_under(leases, work, has_failed).await;
-    let check = match WorkEnd::of(leases) {
-        WorkEnd::InForkedChild => LossCheck::before_release(leases),
-        WorkEnd::InHolder(check) => {
-            let _ = release.await;
-            check
-        }
-    };
-    check.after_release(outcome?, has_failed)
-}
-
-/// Where work has ended, which decides what `run`, `run_once` and `lead` may still do with its leases.
-pub(crate) enum WorkEnd<'a> {
-    /// The work has forked. The child only drops its copies: it releases, marks and campaigns for nothing (L12).
-    InForkedChild,
-    /// This process has acquired the leases, and must end them.
-    InHolder(LossCheck<'a>),
-}
-
-impl<'a> WorkEnd<'a> {
-    /// Call this as soon as the work has ended, because a later loss no longer concerns the work.
-    pub(crate) fn of(leases: &'a [LeaseHandle]) -> Self {
-        if leases.iter().all(LeaseHandle::is_inherited) {
-            return WorkEnd::InForkedChild;
-        }
-        WorkEnd::InHolder(LossCheck::before_release(leases))
+    let check = LossCheck::before_release(leases);
+    // If the work has forked, the child only drops its copies (L12).
+    if !leases.iter().all(LeaseHandle::is_inherited) {
+        let _ = release.await;
     }
+    check.after_release(outcome?, has_failed)
 }
 
 /// Checks whether finished work was protected by its leases to the end. The check has two halves, around the release.
@@ -103,6 +82,7 @@ pub(crate) struct LossCheck<'a> {
 
 impl<'a> LossCheck<'a> {
     /// Notes whether a lease ended before the work did. Work that blocks its thread cannot be cancelled in time.
+    /// Call this as soon as the work has ended, because a later loss no longer concerns the work.
     pub(crate) fn before_release(leases: &'a [LeaseHandle]) -> Self {
         let loss = leases.iter().find_map(|lease| lease.check().err());
         LossCheck { leases, loss }
@@ -114,23 +94,6 @@ impl<'a> LossCheck<'a> {
             Some(lost) if !has_failed(&output) => Err(lost),
             _ => Ok(output),
         }
-    }
-
-    /// Returns whether a leader's work has returned within its term, or after resigning. If not, logs that `lead`
-    /// drops the output, which may be an error that nobody else has seen (V4).
-    pub(crate) fn keeps_leaders_output(&self) -> bool {
-        let is_lost = |lease: &LeaseHandle| matches!(lease.shared.ended_error(), ExtendError::Lost(_));
-        let Some(lost) = self.loss.as_ref().filter(|_| self.leases.iter().any(is_lost)) else {
-            return true;
-        };
-        log::warn!(
-            target: "quorlock::lease::leadership",
-            resource = &*lost.resource,
-            cause = %lost.reason,
-            "the leader's work returned after its term was lost, so its output is dropped, and this process \
-             campaigns again"
-        );
-        false
     }
 
     pub(crate) fn into_loss(self) -> Option<Lost> {

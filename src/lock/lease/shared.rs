@@ -17,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::owned::OwnedLeases;
 use super::rescue::clients::Clients;
-use super::rescue::keys::Keys;
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
 use crate::error::{ExtendError, LossReason, Lost, Stall};
 use crate::lock::hold::Hold;
@@ -47,7 +46,7 @@ use crate::sys::{log, millis};
 
 pub(super) const LOG_TARGET: &str = "quorlock::lease";
 
-type State = LeaseState<Keys, Nodes>;
+type State = LeaseState<Hold, Nodes>;
 
 /// The leases of one client.
 pub(crate) type Leases = OwnedLeases<SharedLease>;
@@ -55,7 +54,7 @@ pub(crate) type Leases = OwnedLeases<SharedLease>;
 /// The result of a successful acquire, or of attaching a detached lease. A lease starts from this result.
 pub(crate) struct Grant {
     pub(crate) leases: Arc<Leases>,
-    pub(crate) claim: Hold,
+    pub(crate) hold: Hold,
     pub(crate) votes: Votes,
     pub(crate) token: Option<FencingToken>,
     /// The time just before the request was sent.
@@ -159,7 +158,7 @@ impl Dependent for SharedLease {
 
 impl SharedLease {
     pub(crate) fn new(resource: Arc<str>, settings: LockSettings, grant: Grant) -> Arc<SharedLease> {
-        let requester = grant.claim.requester();
+        let requester = grant.hold.requester();
         let (context, nodes, tracked) = (
             requester.context().clone(),
             requester.nodes().clone(),
@@ -183,7 +182,7 @@ impl SharedLease {
             waited: grant.waited,
             acquired_at: context.clock.wall_time(),
             state: Mutex::new(LeaseState::new(
-                Keys::new(grant.claim),
+                grant.hold,
                 counters,
                 settings,
                 grant.started,
@@ -239,7 +238,7 @@ impl SharedLease {
     pub(super) fn lock_current(&self) -> MutexGuard<'_, State> {
         let jumps = self.clock_jumps().count();
         let mut state = self.lock();
-        let has_moved = state.apply_clock_jumps(jumps, |claim, nodes| claim.requester().late_grants(nodes));
+        let has_moved = state.apply_clock_jumps(jumps, |hold, nodes| hold.requester().late_grants(nodes));
         if !has_moved {
             return state;
         }
@@ -273,8 +272,8 @@ impl SharedLease {
     /// not affected.
     pub(crate) fn keep_for(&self, min_hold: Duration) {
         self.change_settings(|settings| settings.min_hold = settings.min_hold.max(min_hold));
-        if let Some(claim) = self.lock_current().keys_if_held(self.now()) {
-            claim.keep_for(min_hold);
+        if let Some(hold) = self.lock_current().keys_if_held(self.now()) {
+            hold.keep_for(min_hold);
         }
     }
 
@@ -312,7 +311,7 @@ impl SharedLease {
     pub(super) fn span(&self) -> Span {
         self.lock()
             .keys()
-            .map_or_else(Span::none, |claim| claim.span().clone())
+            .map_or_else(Span::none, |hold| hold.span().clone())
     }
 
     /// Returns the current nodes. The node set may have changed since the last renewal.
@@ -380,12 +379,12 @@ impl SharedLease {
         });
         if reason == LossReason::MaxHold {
             // The lease has reached its maximum hold. Waiters rely on that limit, so the keys are deleted at once (E6).
-            let claim = self.lock().take_lost_keys();
-            drop(claim);
+            let hold = self.lock().take_lost_keys();
+            drop(hold);
             return;
         }
         // After any other loss, the remaining keys stay, to keep the next holder out while the work is stopping (E6).
-        let waiters = self.lock().keys().and_then(Keys::waiters);
+        let waiters = self.lock().keys().and_then(Hold::waiters);
         if let Some(waiters) = waiters {
             waiters.lost();
         }
@@ -394,7 +393,7 @@ impl SharedLease {
     /// Tells the lock's queue that the caller has dropped its work, unless a shorter wait would hardly have helped (O7).
     pub(super) fn work_cancelled(&self) {
         let age = self.waited + self.now().since(self.held_since);
-        let waiters = self.lock().keys().and_then(Keys::waiters);
+        let waiters = self.lock().keys().and_then(Hold::waiters);
         if self.waited >= age / 4
             && let (Some(waiters), Some(since)) = (waiters, Instant::now().checked_sub(age))
         {
@@ -403,7 +402,7 @@ impl SharedLease {
     }
 
     /// Ends the lease on behalf of its owner, and returns its keys.
-    pub(super) fn give_up(&self) -> GivenUp<Keys> {
+    pub(super) fn give_up(&self) -> GivenUp<Hold> {
         self.clients.share_view_with_first();
         self.expire_if_due();
         let mut state = self.lock();

@@ -47,7 +47,7 @@ impl AcquireAll {
         let acquired = tokio::select! {
             biased;
             () = renew_until_one_is_lost(&self.held) => None,
-            lease = part.call(None) => Some(lease?),
+            lease = part.attempt_until_granted(None) => Some(lease?),
         };
         self.retry = part.retry.clone();
         match acquired {

@@ -252,7 +252,7 @@ impl AcquireAll {
         parts: &[usize],
         admission: Admission,
     ) -> Result<ControlFlow<(), Admission>, PartFailure> {
-        let Err((number, failure)) = self.retry_if_transient(parts, admission).await else {
+        let Err((number, failure)) = self.attempt_with_retry(parts, admission).await else {
             return Ok(Break(()));
         };
         let part = &mut self.parts[number];
@@ -295,10 +295,10 @@ impl AcquireAll {
     }
 
     /// Makes one attempt for these parts, and a second one if the first failed for a transient reason.
-    async fn retry_if_transient(&mut self, parts: &[usize], admission: Admission) -> Result<(), PartFailure> {
-        // A single resource may be a semaphore, for which `AcquireCall::attempt` has to search for a free permit.
+    async fn attempt_with_retry(&mut self, parts: &[usize], admission: Admission) -> Result<(), PartFailure> {
+        // A single resource may be a semaphore, for which `AcquireCall::attempt_with_retry` has to search for a free permit.
         if let [part] = &self.parts[..] {
-            let outcome = part.attempt(admission, &AttemptPlan::default()).await;
+            let outcome = part.attempt_with_retry(admission, &AttemptPlan::default()).await;
             self.held.insert(0, outcome.map_err(|failure| (0, failure))?);
             return Ok(());
         }
@@ -322,7 +322,7 @@ impl AcquireAll {
                 .iter()
                 .map(|&part| {
                     self.parts[part]
-                        .run_and_log(owner, None)
+                        .run_logged_attempt(owner, None)
                         .map(move |outcome| (part, outcome))
                 })
                 .collect();

@@ -6,11 +6,9 @@
 //! | `monitor.rs` | finds a stalled runtime, starts the second client, and decides which leases move |
 //! | `moving.rs` | moves one lease, and starts its tasks on the second client |
 //! | `clients.rs` | the two clients of a lease |
-//! | `keys.rs` | the two clients' claims on the keys of a lease |
 //!
-//! `src/client/builder/second_client.rs` creates the second client.
+//! `src/client/builder/second_client.rs` creates the second client, and `src/lock/hold.rs` keeps both clients' claims.
 
 pub(crate) mod clients;
-pub(super) mod keys;
 pub(crate) mod monitor;
 mod moving;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::clients::SecondClient;
+use crate::lock::hold::Hold;
 use crate::lock::lease::shared::SharedLease;
 use crate::lock::lease::{cancellation, leadership, note, watchdog};
 use crate::sys::mutex::lock;
@@ -14,13 +15,17 @@ use crate::sys::mutex::lock;
 pub(super) fn move_to(lease: &Arc<SharedLease>, second: &Arc<dyn SecondClient>) -> bool {
     let mut state = lease.lock_current();
     let settings = *state.settings();
-    let keys = state.keys_if_held(lease.now());
-    let Some(keys) = keys.filter(|_| !lease.clients.has_second()) else {
+    let hold = state.keys_if_held(lease.now());
+    let Some(hold) = hold.filter(|_| !lease.clients.has_second()) else {
         return false;
     };
-    keys.move_to(second, &lease.resource, &settings);
-    let context = keys.requester().context().clone();
-    let _ = lease.clients.second.set((context, lease.now()));
+    let (context, cleanup) = second.partition(&lease.resource);
+    let mut second_hold = Hold::new(hold.for_second_client(context, cleanup, &settings), None);
+    if !settings.min_hold.is_zero() {
+        second_hold.keep_for(settings.min_hold);
+    }
+    hold.move_to(second_hold, second.clone());
+    let _ = lease.clients.second.set((context.clone(), lease.now()));
     state.change_client();
     drop(state);
     *lock(&lease.deferred_watchdog) = None;

@@ -39,7 +39,7 @@ pub(super) trait NodeView: Clone {
     fn clock_advanced(&self, node: usize) -> Duration;
 }
 
-/// The state of one lease. `K` is the lease's claim: the guard that deletes the lock's keys on the nodes when it is dropped.
+/// The state of one lease. `K` is the lease's `Hold`: the guard that deletes the lock's keys on the nodes when it is dropped.
 ///
 /// No method drops a `K`, because that sends requests. The keys are returned to the caller, who drops them after unlocking.
 pub(super) struct LeaseState<K, V> {
