@@ -110,7 +110,7 @@ impl Broadcast {
             && std::mem::take(&mut received.must_yield)
         {
             drop(received);
-            // Unlike a plain wake-up, this lets the runtime's timers and other tasks run first.
+            // Unlike an ordinary wake-up, this lets the runtime's timers and other tasks run first.
             let _ = pin!(yield_now()).poll(&mut Context::from_waker(waker));
             return None;
         }

@@ -13,14 +13,14 @@ use super::inspection::{self, other_keys, with_mark};
 use crate::node::{Counter, Fault, KeyState, KeyValue, OwnerToken};
 use crate::options::DONE_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
-use crate::redis::scripts::READ_PLAIN;
+use crate::redis::scripts::READ_OWNERS;
 use crate::redis::scripts::table::{Cell, table_key};
 use crate::redis::wire::resp::{self, Value};
 use crate::sys::host::wall_time;
 
 /// How many locks one call of a script reads in full. Their groups or queues fit into one reply.
 pub(super) const CHUNK: usize = 16;
-/// `read_plain.lua` returns a flat list with this many entries for each lock.
+/// `read_owners.lua` returns a flat list with this many entries for each lock.
 const ENTRIES_PER_LOCK: usize = 3;
 
 /// Reads the state of each key.
@@ -30,14 +30,14 @@ pub(crate) async fn inspect(
     keys: &[Arc<str>],
 ) -> Result<Vec<KeyState>, Fault> {
     pipeline.check_readable()?;
-    let mut plain = Vec::new();
+    let mut simple = Vec::new();
     if keys.len() > CHUNK {
         // Errors are ignored, because the Redis user may lack the ACL permissions for this faster read. The inspection script below then
         // reads the same keys, and reports any error that has another cause.
-        plain = read_plain(pipeline, prefix, keys).await.unwrap_or_default();
+        simple = read_owners(pipeline, prefix, keys).await.unwrap_or_default();
     }
-    plain.resize(keys.len().div_ceil(CHUNK), None);
-    let chunks = keys.chunks(CHUNK).zip(plain).map(|(keys, states)| async move {
+    simple.resize(keys.len().div_ceil(CHUNK), None);
+    let chunks = keys.chunks(CHUNK).zip(simple).map(|(keys, states)| async move {
         match states {
             Some(states) => Ok(states),
             None => inspection::inspect(pipeline, prefix, keys).await,
@@ -63,7 +63,7 @@ pub(crate) async fn count_existing(pipeline: &Pipeline, keys: &[impl AsRef<str>]
 }
 
 /// Returns the states of each chunk whose locks have nothing but an owner token, a cell and a completion mark.
-async fn read_plain(
+async fn read_owners(
     pipeline: &Pipeline,
     prefix: &str,
     keys: &[Arc<str>],
@@ -72,7 +72,7 @@ async fn read_plain(
     let names = Vec::from_iter(keys.iter().map(ToString::to_string).chain(marks));
     let mut commands = vec![
         resp::command(&["GET", &table_key(prefix)]),
-        READ_PLAIN.by_text(&names, &[]),
+        READ_OWNERS.by_text(&names, &[]),
     ];
     for chunk in keys.chunks(CHUNK) {
         let others = chunk.iter().flat_map(|key| other_keys(prefix, key));
@@ -101,12 +101,12 @@ async fn read_plain(
         }
         let cells = keys.iter().map(|key| cell_value(table, Cell::of(prefix, key)));
         let states = locks.iter().zip(cells);
-        states.map(|(lock, cell)| plain_state(lock, cell, now)).collect()
+        states.map(|(lock, cell)| simple_state(lock, cell, now)).collect()
     });
     Some(states.collect())
 }
 
-fn plain_state(lock: &[Value; ENTRIES_PER_LOCK], cell: u64, now: SystemTime) -> Option<KeyState> {
+fn simple_state(lock: &[Value; ENTRIES_PER_LOCK], cell: u64, now: SystemTime) -> Option<KeyState> {
     let [remaining, owner, mark] = lock;
     let (value, remaining) = match remaining.as_i64()? {
         -2 => (KeyValue::Free, None),

@@ -108,7 +108,7 @@ impl Pipeline {
         }
         if is_heartbeat && state.socket.is_some() {
             state.limit.age();
-            state.window.age();
+            state.round_trips.age();
             for deletion in state.lost.heartbeat_succeeded(now) {
                 state.enqueue(deletion);
             }

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `mod.rs` | accepts requests |
 //! | `send.rs` | writes a batch, as a script call and plain commands |
-//! | `window.rs` | how many batches may be in flight |
+//! | `batches.rs` | how large a batch may be, and how many may be in flight |
 //! | `scripted_cells.rs` | the locks whose acquires skip the plain commands, and use the script |
 //! | `serve.rs` | the loop of the connection's task: reads replies, sends the queue, and detects overdue replies |
 //! | `replies.rs` | hands each reply to its caller, or repeats the request |
@@ -21,6 +21,7 @@
 //! | `votes.rs` | delays a vote until the replicas have it, or after a failover |
 
 mod abandoned;
+mod batches;
 mod call;
 mod machine;
 mod replies;
@@ -29,7 +30,6 @@ mod send;
 mod serve;
 mod state;
 pub(crate) mod votes;
-mod window;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -53,10 +53,10 @@ use crate::sys::changes::ChangeCount;
 use crate::sys::metrics::NodeMeter;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
+use batches::{EARLY_BATCH_SIZE, MAX_BATCH_SIZE, MIN_BATCHES};
 use call::{PendingRequest, Route};
 use state::State;
 use votes::VoteGate;
-use window::{EARLY_BATCH_SIZE, MAX_BATCH_SIZE, MIN_BATCHES};
 
 pub(crate) struct Pipeline {
     state: Mutex<State>,
@@ -149,11 +149,14 @@ impl Pipeline {
             guard = Some(eligibility.guard.clone());
         }
         let mut route = Route::Script;
-        if let Operation::Acquire(Acquire { guard: window, .. }) = operation {
+        if let Operation::Acquire(Acquire {
+            guard: own_window, ..
+        }) = operation
+        {
             // An acquire whose vote would not count fails here. A renewal whose vote would not count is still sent, to keep the key alive,
             // and only its confirmation is discarded.
             if let Some(fault) = rejection {
-                let fault = state.prefer_guard_fault(fault, *window);
+                let fault = state.prefer_guard_fault(fault, *own_window);
                 drop(state);
                 return responder.answer(Err(fault));
             }
@@ -205,7 +208,7 @@ impl Pipeline {
         BatchGuard(self)
     }
 
-    /// Sends plain commands over `link`, bypassing the queue, and waits for their replies. Fails if `link` was replaced.
+    /// Sends commands over `link`, bypassing the queue, and waits for their replies. Fails if `link` was replaced.
     pub(crate) async fn ask(&self, link: &Arc<Link>, commands: &[BytesMut]) -> Result<Vec<Value>, Fault> {
         if self.runtime.has_lost_threads() {
             return Err(forked_fault());
@@ -222,12 +225,12 @@ impl Pipeline {
         Ok(replies)
     }
 
-    /// Sends a plain command over `link`, and discards its reply.
+    /// Sends a command over `link`, and discards its reply.
     pub(crate) fn send_and_forget(&self, link: &Arc<Link>, command: BytesMut) {
         drop(self.state().send_commands(link, &[command]));
     }
 
-    /// Sends one plain command over the current connection, and waits for its reply.
+    /// Sends one command over the current connection, and waits for its reply.
     pub(crate) async fn ask_one(&self, command: BytesMut) -> Result<Value, Fault> {
         self.ask_over(&self.connected()?, command).await
     }
@@ -288,7 +291,7 @@ impl Pipeline {
         Some(Load {
             requests,
             room: self.capacity() as isize - requests as isize,
-            round_trip: state.window.shortest().unwrap_or_default(),
+            round_trip: state.round_trips.shortest().unwrap_or_default(),
             grants_locks: grant_fault.is_none(),
             is_overdue: state.node.is_suspect(),
             last_reply: state.last_reply,
@@ -298,13 +301,13 @@ impl Pipeline {
     /// Returns how long the latest reply took, if the node is connected.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         let state = self.state();
-        state.link().and(state.window.latest())
+        state.link().and(state.round_trips.latest())
     }
 
     /// Returns the node's latency, measured as the shortest recent round trip, if the node is connected.
     pub(crate) fn min_round_trip(&self) -> Option<Duration> {
         let state = self.state();
-        state.link().and(state.window.shortest())
+        state.link().and(state.round_trips.shortest())
     }
 
     pub(crate) fn time(&self) -> &Arc<ServerTime> {

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use tokio::time::Instant;
 
 use super::Pipeline;
+use super::batches::MAX_BATCH_SIZE;
 use super::call::{InFlight, PendingRequest, Route, Sent, items};
 use super::state::{MIN_PRUNE_LENGTH, State};
-use super::window::MAX_BATCH_SIZE;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::plain::{self, evictions};
 use crate::redis::scripts::lock::{self, Target};

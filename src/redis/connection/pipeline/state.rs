@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
 use super::abandoned::LostRequests;
+use super::batches::{MAX_BATCH_SIZE, MIN_BATCHES, RoundTrips, batches_for};
 use super::call::{InFlight, PendingRequest, Sent};
 use super::scripted_cells::ScriptedCells;
-use super::window::{BatchWindow, MAX_BATCH_SIZE, MIN_BATCHES, batches_for};
 use crate::node::Fault;
 use crate::protocol::load_limit::{LoadLimit, RequestCounts};
 use crate::protocol::node::event::Action;
@@ -48,7 +48,7 @@ pub(super) struct State {
     pub(super) in_flight: VecDeque<InFlight>,
     /// The sum over `in_flight`.
     pub(super) flight: RequestCounts,
-    pub(super) window: BatchWindow,
+    pub(super) round_trips: RoundTrips,
     pub(super) limit: LoadLimit,
     /// Wakes the task that admits calls, at the next reply.
     pub(super) awaits_room: Option<Waker>,
@@ -82,7 +82,7 @@ impl State {
             queue: VecDeque::new(),
             needless: Vec::new(),
             flight: RequestCounts::default(),
-            window: BatchWindow::default(),
+            round_trips: RoundTrips::default(),
             limit: LoadLimit::new(),
             awaits_room: None,
             prune_at: MIN_PRUNE_LENGTH,
@@ -167,7 +167,7 @@ impl State {
 
     pub(super) fn has_room(&self) -> bool {
         let in_flight = self.batches_in_flight();
-        in_flight < MIN_BATCHES || in_flight < self.window.batches()
+        in_flight < MIN_BATCHES || in_flight < self.round_trips.allowed_batches()
     }
 
     fn batches_in_flight(&self) -> usize {
@@ -209,7 +209,7 @@ impl State {
         }
     }
 
-    /// Writes plain commands, and returns the receivers of their replies. If `link` was replaced, the receivers fail.
+    /// Writes commands past the queue, and returns the receivers of their replies. If `link` was replaced, the receivers fail.
     pub(super) fn send_commands(
         &mut self,
         link: &Arc<Link>,
@@ -250,7 +250,7 @@ impl State {
     pub(super) fn record_reply(&mut self, call: &InFlight, now: Instant) {
         self.flight.requests -= call.own.requests;
         self.flight.admitted -= call.own.admitted;
-        self.window.observe(now - call.sent);
+        self.round_trips.observe(now - call.sent);
         self.limit.observe(
             now - call.sent,
             call.prior_silence,
@@ -265,7 +265,10 @@ impl State {
     /// Returns how many requests may be queued or in flight. A few batches beyond the latency's keep the connection busy. More would
     /// only wait, and spread the client's work over more memory (O6).
     pub(super) fn capacity(&self) -> usize {
-        let batches = self.window.batches().min(batches_for(self.limit.base()));
+        let batches = self
+            .round_trips
+            .allowed_batches()
+            .min(batches_for(self.limit.base()));
         self.limit.get().min((batches + MIN_BATCHES) * MAX_BATCH_SIZE)
     }
 

@@ -1,4 +1,4 @@
-//! How many batches may be in flight on a connection (T2).
+//! How large a batch may be, and how many batches may be in flight on a connection (T2).
 //!
 //! Few batches in flight make each batch large, which saves the server's time. But a connection carries only that many batches in a
 //! round trip, so a distant node needs more.
@@ -23,13 +23,13 @@ const TIME_PER_BATCH: Duration = Duration::from_millis(4);
 
 /// Follows the shortest recent round trip, which shows the network latency. Longer ones also include the wait for a busy server.
 #[derive(Default)]
-pub(super) struct BatchWindow {
+pub(super) struct RoundTrips {
     /// The shortest round trip before the last heartbeat, and the shortest since.
     shortest: [Option<Duration>; 2],
     latest: Option<Duration>,
 }
 
-impl BatchWindow {
+impl RoundTrips {
     pub(super) fn observe(&mut self, round_trip: Duration) {
         self.latest = Some(round_trip);
         let current = &mut self.shortest[1];
@@ -49,7 +49,7 @@ impl BatchWindow {
         self.shortest.into_iter().flatten().min()
     }
 
-    pub(super) fn batches(&self) -> usize {
+    pub(super) fn allowed_batches(&self) -> usize {
         batches_for(self.shortest().unwrap_or_default())
     }
 }
@@ -65,15 +65,15 @@ mod tests {
 
     #[test]
     fn follows_the_distance_and_ignores_slow_replies() {
-        let mut window = BatchWindow::default();
+        let mut round_trips = RoundTrips::default();
         for millis in [1, 900] {
-            window.observe(Duration::from_millis(millis));
+            round_trips.observe(Duration::from_millis(millis));
         }
-        assert_eq!(window.batches(), MIN_BATCHES);
+        assert_eq!(round_trips.allowed_batches(), MIN_BATCHES);
         for _ in 0..2 {
-            window.age();
-            window.observe(Duration::from_millis(302));
+            round_trips.age();
+            round_trips.observe(Duration::from_millis(302));
         }
-        assert_eq!(window.batches(), 77);
+        assert_eq!(round_trips.allowed_batches(), 77);
     }
 }
