@@ -20,7 +20,7 @@ use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::view::View;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::scripts::marks::backup_key;
-use crate::redis::scripts::names::ANSWER_OTHER_INCARNATION;
+use crate::redis::scripts::names::{ANSWER_OTHER_INCARNATION, TEXT_MARK_SEPARATOR};
 use crate::redis::scripts::{CHANGE, LISTS};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -222,7 +222,7 @@ impl NodeHandle {
         for StoredMark { key, mark, ttl } in marks {
             keys.extend(self.key_and_backup(&key));
             arguments.extend([
-                format!("{}:{}", mark.end_ms, mark.length_ms),
+                format!("{}{TEXT_MARK_SEPARATOR}{}", mark.end_ms, mark.length_ms),
                 ttl.as_millis().to_string(),
             ]);
         }

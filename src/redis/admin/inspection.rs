@@ -10,6 +10,7 @@ use crate::protocol::group::{GROUP_HEADER, Share};
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::INSPECT;
 use crate::redis::scripts::marks::backup_key;
+use crate::redis::scripts::names::TEXT_MARK_SEPARATOR;
 use crate::redis::scripts::table::{Cell, table_key};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -174,7 +175,7 @@ pub(super) fn with_mark(state: KeyState, text: &str, now: SystemTime) -> KeyStat
 
 /// Parses a completion mark: `END:LENGTH` of its period, in milliseconds. `None` for any other text.
 pub(crate) fn parse_mark(text: &str) -> Option<DoneMark> {
-    let (end, length) = text.split_once(':')?;
+    let (end, length) = text.split_once(TEXT_MARK_SEPARATOR)?;
     Some(DoneMark {
         end_ms: end.parse().ok()?,
         length_ms: length.parse().ok()?,

@@ -50,7 +50,7 @@ for i = 1, (#ARGV - 1) / 2 do
   local count = matching(counter, '^%-?%d+$', 16)
   answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, value:find(GROUP) and 65536 or 64) or '', left
   answer[n + 4], answer[n + 5] = count, count ~= '' and redis.call('PTTL', counter) or -2
-  answer[n + 6] = matching(key .. '#done', '^%d+:%d+$', 15)
+  answer[n + 6] = matching(key .. '#done', TEXT_MARK_PATTERN, LIMIT_MARK_DIGITS)
   if answer[n + 6] == '' then answer[n + 6] = require('marks').read(key .. '#done', ARGV[2 * i + 1]) or '' end
   local term = matching(key .. '#term', TERM, 52)
   answer[n + 7] = term == '?' and term or term:sub(1, 36) == value and term:sub(37) or ''

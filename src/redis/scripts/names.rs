@@ -202,6 +202,8 @@ names! {
     LIMIT_TEN_YEARS: u64 = TEN_YEARS;
     /// The number of keys with copies of completion marks. Looking for a missing mark reads a whole key, so each should be small.
     LIMIT_BACKUP_KEYS: u16 = 1_024;
+    /// The most digits in each of a completion mark's two numbers. Lua's numbers are exact up to that length.
+    LIMIT_MARK_DIGITS: usize = 15;
 }
 
 names! {
@@ -232,10 +234,19 @@ names! {
     TEXT_KEY_INFIX: &str = KEY_INFIX;
     /// Stands between the key prefix and the number of a key with copies of completion marks.
     TEXT_BACKUP_INFIX: &str = "#marks:";
+    /// Stands between the two numbers of a completion mark: the end and the length of its period.
+    TEXT_MARK_SEPARATOR: &str = ":";
     /// Follows the share of a repair, a nested reader or a reservation, which waiting writers do not keep out.
     TEXT_OVERTAKES: &str = "!";
     /// Precedes the ID of a client that may withdraw its registration.
     TEXT_OWNER_FIELD: &str = "&own=";
+}
+
+names! {
+    PATTERNS: &str;
+
+    /// Matches a completion mark. [`LIMIT_MARK_DIGITS`] needs a check of its own.
+    TEXT_MARK_PATTERN: &str = "^%d+:%d+$";
 }
 
 /// Returns Lua code with a literal in the place of each name.
@@ -266,7 +277,8 @@ fn literal_of(word: &str) -> Option<String> {
     if let Some(number) = look_up(NUMBERS, word) {
         return Some(number.to_string());
     }
-    look_up(TEXTS, word).map(|text| format!("'{text}'"))
+    let text = look_up(TEXTS, word).or_else(|| look_up(PATTERNS, word))?;
+    Some(format!("'{text}'"))
 }
 
 fn look_up<T: Copy>(table: &[(&str, T)], word: &str) -> Option<T> {
@@ -287,7 +299,8 @@ mod tests {
     fn names() -> impl Iterator<Item = &'static str> {
         let letters = LETTERS.iter().map(|(name, _)| *name);
         let numbers = NUMBERS.iter().map(|(name, _)| *name);
-        letters.chain(numbers).chain(TEXTS.iter().map(|(name, _)| *name))
+        let texts = TEXTS.iter().chain(PATTERNS).map(|(name, _)| *name);
+        letters.chain(numbers).chain(texts)
     }
 
     fn prefix_of(word: &str) -> &str {
@@ -307,7 +320,7 @@ mod tests {
         is_parameter || keyword.is_some_and(|keyword| keyword != "in")
     }
 
-    /// Returns the words of a line of code that have a reserved prefix, but that a plain replacement would get wrong.
+    /// Returns the words of a line of code that have a reserved prefix, but that a textual replacement would get wrong.
     fn misused_names(line: &str) -> Vec<&str> {
         let prefixes = BTreeSet::from_iter(names().map(prefix_of));
         let mut misused = Vec::new();
@@ -374,7 +387,7 @@ mod tests {
             }
         }
         assert!(NUMBERS.iter().all(|(name, _)| used.contains(name)));
-        assert!(TEXTS.iter().all(|(name, _)| used.contains(name)));
+        assert!(TEXTS.iter().chain(PATTERNS).all(|(name, _)| used.contains(name)));
     }
 
     #[test]
@@ -394,9 +407,12 @@ mod tests {
             (format!("c1c{WIDTH_TOKEN}s'"), 2),
             (format!("[%d{SHARE_READER}{SHARE_RESERVATION}/]"), 1),
             (format!("%-7{:x}'", ClientId::QUEUE_MARK), 1),
+            (format!("'^(%d+){TEXT_MARK_SEPARATOR}(%d+)$'"), 1),
+            (format!(" (%d+{TEXT_MARK_SEPARATOR}%d+) "), 1),
         ] {
             assert_eq!(LOCK.matches(&part).count(), count, "{part}");
         }
+        assert_eq!(TEXT_MARK_PATTERN, format!("^%d+{TEXT_MARK_SEPARATOR}%d+$"));
     }
 
     #[test]

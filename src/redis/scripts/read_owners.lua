@@ -7,12 +7,12 @@
 
 -- An owner token has 36 bytes, so one more shows whether the value is longer than a token.
 local LAST_OWNER_BYTE = '36'
-local MOST_MARK_BYTES = 31
-local TOO_MANY_DIGITS = ('%d'):rep(16)
+local MOST_MARK_BYTES = 2 * LIMIT_MARK_DIGITS + #TEXT_MARK_SEPARATOR
+local TOO_MANY_DIGITS = ('%d'):rep(LIMIT_MARK_DIGITS + 1)
 local MISSING_KEY = -2
 
 local function is_mark(value)
-  return value and #value <= MOST_MARK_BYTES and value:find('^%d+:%d+$') and not value:find(TOO_MANY_DIGITS)
+  return value and #value <= MOST_MARK_BYTES and value:find(TEXT_MARK_PATTERN) and not value:find(TOO_MANY_DIGITS)
 end
 
 local locks = #KEYS / 2

@@ -12,7 +12,8 @@ local stored, backups = require('stored'), require('backup')
 local function read_mark(key, backup_key)
   local value, failure = stored.read_string(key)
   if value then
-    if not value:find('^%d+:%d+$') or value:find(('%d'):rep(16)) then return nil, ERROR_FORMAT .. ' ' .. key end
+    local is_mark = value:find(TEXT_MARK_PATTERN) and not value:find(('%d'):rep(LIMIT_MARK_DIGITS + 1))
+    if not is_mark then return nil, ERROR_FORMAT .. ' ' .. key end
     local left = redis.pcall('PTTL', key)
     if type(left) == 'table' then return nil, left.err end
     return value, left
