@@ -171,6 +171,15 @@ impl LockRequest<One> {
     /// }
     /// ```
     ///
+    /// An `impl AsyncFnOnce` is no `FnOnce` to the compiler. To pass one on, wrap it in a closure:
+    ///
+    /// ```rust
+    /// # use quorlock::{LeaseHandle, Redlock, RunError};
+    /// async fn locked(redlock: &Redlock, work: impl AsyncFnOnce(LeaseHandle) -> Result<(), RunError>) -> Result<(), RunError> {
+    ///     redlock.lock("profile:7").try_run(|lease| work(lease)).await
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// The work's own error, even if the lease was lost. Otherwise as [`run`](Self::run).
     ///
@@ -178,7 +187,7 @@ impl LockRequest<One> {
     /// As [`run`](Self::run).
     pub fn try_run<F, W, T, E>(self, work: F) -> impl Future<Output = Result<T, E>>
     where
-        F: FnOnce(LeaseHandle) -> W,
+        F: FnOnce(LeaseHandle) -> W, // To pass on an `impl AsyncFnOnce`, write `|lease| work(lease)`.
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {

@@ -108,7 +108,7 @@ impl LockRequest<Several> {
     /// Dropping the future drops `work` and releases the locks in the background.
     pub fn run<F, W>(self, work: F) -> impl Future<Output = Result<W::Output, RunError>>
     where
-        F: FnOnce(MultiLeaseHandle) -> W,
+        F: FnOnce(MultiLeaseHandle) -> W, // To pass on an `impl AsyncFnOnce`, call run_with.
         W: Future,
     {
         self.run_work(Box::new(work), |_| false)
@@ -159,7 +159,7 @@ impl LockRequest<Several> {
     /// As `run`.
     pub fn try_run<F, W, T, E>(self, work: F) -> impl Future<Output = Result<T, E>>
     where
-        F: FnOnce(MultiLeaseHandle) -> W,
+        F: FnOnce(MultiLeaseHandle) -> W, // To pass on an `impl AsyncFnOnce`, write `|lease| work(lease)`.
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
