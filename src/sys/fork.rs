@@ -1,4 +1,12 @@
 //! Tells whether a value was copied into this process by `fork` (L12).
+//!
+//! Every check for a fork uses one of three predicates. Where a row holds for a client, so do the rows above it.
+//!
+//! | predicate | meaning | effect |
+//! |---|---|---|
+//! | `is_inherited` | An ancestor of this process has created the value. | A drop, or the end of the work of `run` or `lead`, sends nothing. |
+//! | `Context::belongs_to_parent` | The client is inherited, and has lost its threads or uses fred. | A new call fails at once, before it takes a mutex. |
+//! | `Runtime::has_lost_threads` | The runtime is inherited, and its threads have stayed in the parent. No task of the client runs here. | Nothing but an explicit release is sent. A shutdown returns at once, a dropped client is leaked, and timers use the timer thread. |
 
 use std::sync::OnceLock;
 
