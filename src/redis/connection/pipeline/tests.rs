@@ -24,7 +24,7 @@ async fn resent_acquire_changes_the_generation() {
     let config = NodeConfig::from_url(&testbed.urls()[0]).unwrap();
     let clock = Clock::new(machine());
     let settings = Settings {
-        has_warned_of_own_window: Arc::default(),
+        has_warned_of_own_window: Default::default(),
         prefix: "quorlock:".into(),
         timeout: TEST_TIMEOUT,
         connect_within: Duration::ZERO,
