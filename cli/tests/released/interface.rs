@@ -89,10 +89,15 @@ async fn cli_interface_is_unchanged() {
     let (_, keys) = said.trim().split_once("the keys are ").unwrap();
     facts.extend(keys.split(", ").map(|key| format!("configuration key {key}")));
 
-    let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().unwrap();
-    let features = manifest["features"].as_table().unwrap().keys();
-    let public = features.filter(|feature| !feature.starts_with('_'));
-    facts.extend(public.map(|feature| format!("feature {feature}")));
+    for (kind, manifest) in [
+        ("feature", include_str!("../../../Cargo.toml")),
+        ("feature of the tool", include_str!("../../Cargo.toml")),
+    ] {
+        let manifest: toml::Table = manifest.parse().unwrap();
+        let features = manifest["features"].as_table().unwrap().keys();
+        let public = features.filter(|feature| !feature.starts_with('_'));
+        facts.extend(public.map(|feature| format!("{kind} {feature}")));
+    }
     assert_kept("tool.txt", &facts);
 }
 
