@@ -177,18 +177,18 @@ pub async fn info(node: &TestNode, name: &str) -> String {
     value.unwrap_or_default().trim().to_owned()
 }
 
-/// Returns the library's builder. With `QUORLOCK_TEST_THROUGH_FRED` set, its client sends locks through fred.
+/// Returns the library's builder, with a connect timeout that allows for a busy machine. With
+/// `QUORLOCK_TEST_THROUGH_FRED` set, its client sends locks through fred.
 pub fn builder() -> RedlockBuilder {
-    Redlock::builder().through_fred(std::env::var_os("QUORLOCK_TEST_THROUGH_FRED").is_some())
+    let builder = Redlock::builder().connect_timeout(PATIENCE);
+    builder.through_fred(std::env::var_os("QUORLOCK_TEST_THROUGH_FRED").is_some())
 }
 
 /// Settings for locks of up to an hour on servers that were just started. The restart guard would leave such servers out for an
 /// hour.
 pub fn unguarded<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> RedlockBuilder {
     let builder = builder().urls(urls).restart_guard(false);
-    builder
-        .guard_window(Duration::from_secs(3_600))
-        .connect_timeout(PATIENCE)
+    builder.guard_window(Duration::from_secs(3_600))
 }
 
 /// Connects to all nodes of a testbed that was just started.

@@ -104,6 +104,7 @@ async fn a_release_follows_its_slots_to_the_new_master() {
     let cluster = Cluster::start(1, 1).await;
     let builder = Redlock::builder()
         .urls([cluster.url()])
+        .connect_timeout(common::PATIENCE)
         .ttl(WINDOW)
         .guard_window(WINDOW);
     let redlock = builder.node_budget(PATIENCE / 3).connect().await.unwrap();

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use super::{ON_ONE_HOST, examine, finds};
 use crate::one_node;
-use crate::support::{eventually, finish, json, text, with};
+use crate::support::{eventually, finish, json, keep_default_connect_timeout, text, with};
 
 /// The sentinels of a test's group wait for an hour before a fail-over.
 const SLOW: &str = "0 slow_fail_over";
@@ -179,6 +179,7 @@ async fn cluster_user_needs_channel_rights() {
 /// Two of five sentinels are left, and were reset. They cannot tell whether the other three have promoted a replica.
 #[tokio::test]
 async fn sentinels_below_quorum_confirm_no_master() {
+    keep_default_connect_timeout();
     let testbed = Testbed::builder().nodes(1).sentinels(5).start().await.unwrap();
     let (near, far) = testbed.sentinels().split_at(2);
     for sentinel in far {

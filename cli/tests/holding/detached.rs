@@ -10,7 +10,8 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::support::{
-    PATIENCE, eventually, finish, free, holder, json, program, text, with, with_tool_on_path,
+    PATIENCE, eventually, finish, free, holder, json, keep_default_connect_timeout, program, text, with,
+    with_tool_on_path,
 };
 use crate::{one_node, testbed};
 
@@ -262,6 +263,7 @@ async fn release_during_change_needs_both_lists() {
 
     let follower = Redlock::builder()
         .urls(old)
+        .connect_timeout(common::PATIENCE)
         .follow_changes(true)
         .guard_window(Duration::from_secs(20));
     let follower = follower.connect().await.unwrap();
@@ -386,6 +388,7 @@ async fn a_handle_may_be_followed_by_a_line_end() {
 
 #[tokio::test]
 async fn eval_fails_as_the_acquire_does() {
+    keep_default_connect_timeout();
     let testbed = one_node().await;
     let urls = testbed.urls();
     let _holder = holder(&urls, "held").await;

@@ -13,7 +13,8 @@ use crate::operating::exporter::get;
 use crate::support::ports::nowhere;
 use crate::support::terminal::Terminal;
 use crate::support::{
-    PATIENCE, Running, alive, at_least, eventually, finish, holder, json, numbers, program, text, with,
+    PATIENCE, Running, alive, at_least, eventually, finish, holder, json, keep_default_connect_timeout,
+    numbers, program, text, with,
 };
 use crate::testbed;
 
@@ -165,6 +166,7 @@ async fn hup_ends_a_standby_in_a_terminal() {
 
 #[tokio::test]
 async fn candidate_waits_out_outage_until_signal() {
+    keep_default_connect_timeout();
     let testbed = testbed().await;
     let urls = testbed.urls();
     for node in &testbed.nodes()[1..] {
@@ -190,6 +192,7 @@ async fn candidate_waits_out_outage_until_signal() {
 
 #[tokio::test]
 async fn leader_and_standby_are_healthy_with_quorum() {
+    keep_default_connect_timeout();
     let testbed = testbed().await;
     let mut candidates = Vec::new();
     for state in ["leading cron", "standing by: cron is led"] {
@@ -270,6 +273,7 @@ fn quiet_candidate(url: String, calls: &Path, script: &str) -> Command {
 
 #[tokio::test]
 async fn a_quiet_candidate_names_a_failing_credentials_command_once_for_each_outage() {
+    keep_default_connect_timeout();
     let testbed = crate::secured(1, "sesame").await;
     let (node, directory) = (&testbed.nodes()[0], tempfile::tempdir().unwrap());
     let (calls, token) = (

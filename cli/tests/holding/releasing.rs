@@ -3,7 +3,7 @@
 use quorlock::testbed::{Proxy, Testbed};
 use rustix::process::Signal;
 
-use crate::support::{Running, ends, free, spread, with};
+use crate::support::{Running, ends, free, keep_default_connect_timeout, spread, with};
 use crate::{behind_proxies, one_node, testbed};
 
 /// The commands that hold a lock. Each prints a line once it has the lock, and releases the lock at the end of its input.
@@ -95,6 +95,7 @@ async fn quiet_reports_a_lock_that_stays_blocked() {
 
 #[tokio::test]
 async fn release_of_a_handle_waits_for_the_nodes() {
+    keep_default_connect_timeout();
     let testbed = behind_proxies(1).await;
     let handle = ends(&testbed.urls(), "acquire job", 0).await;
     all_proxies(&testbed, Proxy::cut);

@@ -8,10 +8,11 @@ use quorlock::testbed::{SERVICE_NAME, Testbed};
 use super::settings::{config, ends, set};
 use crate::one_node;
 use crate::support::ports::reserve;
-use crate::support::{finish, text, with};
+use crate::support::{finish, keep_default_connect_timeout, text, with};
 
 #[tokio::test]
 async fn map_and_sentinel_password_come_from_each_source() {
+    keep_default_connect_timeout();
     let builder = Testbed::builder().nodes(1).sentinels(1).password("s3cret");
     let testbed = builder.start().await.unwrap();
     let sentinel = &testbed.sentinels()[0];

@@ -6,7 +6,7 @@ use std::fs;
 use super::settings::{config, ends, set};
 use crate::secured;
 use crate::support::ports::nowhere;
-use crate::support::{Running, finish, outcome, text};
+use crate::support::{Running, finish, keep_default_connect_timeout, outcome, text};
 
 /// A password is still sent as it is, so only a rejection makes the error name the likely mistake.
 #[tokio::test]
@@ -79,6 +79,7 @@ async fn a_quiet_job_that_loses_its_lock_names_the_rejected_password() {
 
 #[tokio::test]
 async fn an_odd_password_is_not_blamed_unless_a_server_has_rejected_it() {
+    keep_default_connect_timeout();
     let testbed = secured(1, "right").await;
     common::tell(&testbed.nodes()[0], &["ACL", "SETUSER", "default", ">'odd'"]).await;
     let run = [
@@ -144,6 +145,7 @@ async fn a_command_that_prints_no_password_is_named_with_its_stderr() {
 
 #[tokio::test]
 async fn a_missing_file_is_named_by_its_place_and_the_directory_of_a_relative_path() {
+    keep_default_connect_timeout();
     let directory = tempfile::tempdir().unwrap();
     let working = directory.path().canonicalize().unwrap();
     let beside = working.join("etc");
@@ -242,6 +244,7 @@ async fn a_faulty_tls_setting_is_told_from_the_others() {
 
 #[tokio::test]
 async fn a_value_that_a_later_check_refuses_is_named_by_its_place() {
+    keep_default_connect_timeout();
     let directory = tempfile::tempdir().unwrap();
     let (node, long) = (nowhere(), "x".repeat(2_000));
     for (key, value) in [

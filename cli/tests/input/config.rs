@@ -6,11 +6,12 @@ use std::path::Path;
 
 use super::settings::{config, ends, set, ttl};
 use crate::support::ports::nowhere;
-use crate::support::{finish, text, with};
+use crate::support::{finish, keep_default_connect_timeout, text, with};
 use crate::{one_node, secured};
 
 #[tokio::test]
 async fn config_file_sets_nodes_and_lock_options() {
+    keep_default_connect_timeout();
     let testbed = secured(3, "sEcReT").await;
     let urls = testbed.urls();
     let without_password: Vec<String> = urls.iter().map(|url| url.replace(":sEcReT@", "")).collect();

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::one_node;
 use crate::support::ports::nowhere;
-use crate::support::{finish, holder, text, with};
+use crate::support::{finish, holder, keep_default_connect_timeout, text, with};
 
 async fn ends(urls: &[String], arguments: &[&str], code: i32) -> String {
     let output = finish(with(urls, arguments)).await;
@@ -64,6 +64,7 @@ async fn missing_separator_is_named_with_its_position() {
 /// The message tells how long the tool has waited, which is not the connect timeout of 5 s.
 #[tokio::test]
 async fn single_attempt_fails_fast_on_refused_port() {
+    keep_default_connect_timeout();
     let nowhere = [nowhere()];
     let said = ends(&nowhere, &["run", "-n", "job", "--", "true"], 69).await;
     assert!(

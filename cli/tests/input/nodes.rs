@@ -369,7 +369,12 @@ async fn restart_guard_names_a_failover_among_its_causes() {
     let testbed = Testbed::builder().nodes(1).arg("appendonly", "no");
     let testbed = testbed.start().await.unwrap();
     let urls = testbed.urls();
-    let redlock = quorlock::Redlock::builder().urls(&urls).connect().await.unwrap();
+    let redlock = quorlock::Redlock::builder()
+        .urls(&urls)
+        .connect_timeout(common::PATIENCE)
+        .connect()
+        .await
+        .unwrap();
     let remaining = std::time::Duration::from_secs(1);
     let run = finish(with(&urls, &["run", "--no-wait", "r", "--", "true"])).await;
     let messages = [

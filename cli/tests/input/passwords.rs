@@ -11,7 +11,7 @@ use quorlock::{AddressMap, Calendar, CalendarUnit, Redlock};
 use super::settings::set;
 use crate::manual::{commands, printed};
 use crate::support::ports::nowhere;
-use crate::support::{finish, holder, text};
+use crate::support::{finish, holder, keep_default_connect_timeout, text};
 
 const SECRET: &str = "sEcReT";
 
@@ -141,6 +141,7 @@ async fn places() -> Vec<Place> {
 
 /// Returns the tool's exit code and all that it prints. The only node is a closed port.
 async fn outcome_with(place: &Place, value: &str) -> (Option<i32>, String) {
+    keep_default_connect_timeout();
     let directory = tempfile::tempdir().unwrap();
     let description = format!("{place:?}");
     let mut node = nowhere();

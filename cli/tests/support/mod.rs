@@ -1,5 +1,6 @@
 //! Runs the tool and examines its effects.
 
+mod connect_timeout;
 pub(crate) mod ports;
 pub(crate) mod schema;
 pub(crate) mod terminal;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 pub(crate) use common::alive;
 use common::keys;
 pub(crate) use common::program::{isolate, program};
+pub(crate) use connect_timeout::keep_default_connect_timeout;
 use schema::Printed;
 
 /// How long to wait for what must happen.
@@ -38,7 +40,9 @@ pub(crate) const AWAIT_ALL_NODES: &str = "--connect-grace=1m --connect-timeout=1
 
 /// Returns the tool as a command. If the test fails, the tool is killed and ends its command.
 pub(crate) fn quorlock(urls: &[String]) -> Command {
-    program(env!("CARGO_BIN_EXE_quorlock"), urls)
+    let mut command = program(env!("CARGO_BIN_EXE_quorlock"), urls);
+    connect_timeout::lengthen(&mut command);
+    command
 }
 
 pub(crate) fn with(urls: &[String], arguments: &[&str]) -> Command {
@@ -51,6 +55,7 @@ pub(crate) fn with(urls: &[String], arguments: &[&str]) -> Command {
 pub(crate) fn with_tool_on_path(name: impl AsRef<OsStr>, urls: &[String]) -> Command {
     let mut command = program(name, urls);
     command.env("PATH", path_with_tool());
+    connect_timeout::lengthen(&mut command);
     command
 }
 
@@ -102,7 +107,11 @@ pub(crate) async fn finish(mut command: Command) -> Output {
 
 /// Runs the tool. Returns its exit code, and standard output followed by standard error.
 pub(crate) async fn outcome(urls: &[String], arguments: &[&str]) -> (i32, String) {
-    let output = finish(with(urls, arguments)).await;
+    outcome_of(with(urls, arguments)).await
+}
+
+async fn outcome_of(command: Command) -> (i32, String) {
+    let output = finish(command).await;
     (
         output.status.code().unwrap(),
         text(&output.stdout) + &text(&output.stderr),
@@ -111,13 +120,21 @@ pub(crate) async fn outcome(urls: &[String], arguments: &[&str]) -> (i32, String
 
 /// As [`outcome`], for arguments that blanks separate.
 pub(crate) async fn tool(urls: &[String], line: &str) -> (i32, String) {
-    let words = line.split(' ').filter(|word| !word.is_empty());
-    outcome(urls, &Vec::from_iter(words)).await
+    outcome_of(with_line(urls, line)).await
 }
 
-/// As [`tool`], and checks the exit code.
+fn with_line(urls: &[String], line: &str) -> Command {
+    let words = line.split(' ').filter(|word| !word.is_empty());
+    with(urls, &Vec::from_iter(words))
+}
+
+/// As [`tool`], and checks the exit code. A command that must find no quorum keeps the default connect timeout.
 pub(crate) async fn ends(urls: &[String], line: &str, code: i32) -> String {
-    let (ended, said) = tool(urls, line).await;
+    let mut command = with_line(urls, line);
+    if code == 69 {
+        command.env_remove(connect_timeout::VARIABLE);
+    }
+    let (ended, said) = outcome_of(command).await;
     assert_eq!(ended, code, "{line}: {said}");
     said
 }

@@ -54,6 +54,7 @@ impl Terminal {
             .stderr(end())
             .kill_on_drop(true);
         isolate(&mut setsid);
+        super::connect_timeout::lengthen(&mut setsid);
         set_up(&mut setsid);
         let child = setsid.spawn().unwrap();
         drop(setsid); // it keeps the terminal open

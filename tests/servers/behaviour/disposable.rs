@@ -53,7 +53,10 @@ async fn a_new_client_locks_at_once() {
             assert_locks(&redlock, case).await;
             clients.push(redlock);
         }
-        let builder = Redlock::builder().urls(list.split(',')).key_prefix("new:");
+        let builder = Redlock::builder()
+            .urls(list.split(','))
+            .key_prefix("new:")
+            .connect_timeout(common::PATIENCE);
         assert_locks(&builder.connect().await.unwrap(), "new prefix").await;
     }
 }

@@ -151,6 +151,8 @@ async fn clocks_that_are_set_back_do_not_set_back_counters() {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn backward_clock_jump_does_not_prolong_guard() {
+    // The guard's length is the subject, and the assertion allows a second for the heartbeat period.
+    const WINDOW: Duration = Duration::from_secs(3);
     let bad = ShiftedServer::start().await;
     bad.set(3_600).await;
     let builder = || {

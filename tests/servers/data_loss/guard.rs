@@ -30,11 +30,12 @@ fn is_left_out(fault: Option<&Fault>) -> bool {
 
 /// Returns whether the node is left out for about this time.
 fn is_left_out_for(fault: Option<&Fault>, guard: Duration) -> bool {
-    let limits = guard - WINDOW..=guard + WINDOW;
+    const TOLERANCE: Duration = Duration::from_secs(3);
+    let limits = guard - TOLERANCE..=guard + TOLERANCE;
     match fault {
         Some(Fault::Restarted { ago, remaining }) => limits.contains(&(*ago + *remaining)),
         // The node's earlier incarnation may have held a lock.
-        Some(Fault::Replaced { remaining }) => *remaining <= guard + WINDOW,
+        Some(Fault::Replaced { remaining }) => *remaining <= guard + TOLERANCE,
         _ => false,
     }
 }
@@ -327,7 +328,7 @@ async fn guard_ends_only_by_node_clock() {
     let (testbed, is_clear) = (guarded.start().await.unwrap(), CancellationToken::new());
     let url = congested(testbed.nodes()[0].addr(), is_clear.clone()).await;
     let builder = common::builder().urls([url]).connect_timeout(PATIENCE);
-    let redlock = builder.ttl(2 * WINDOW).guard_window(2 * WINDOW);
+    let redlock = builder.ttl(WINDOW).guard_window(WINDOW);
     let redlock = redlock.connect().await.unwrap();
     let is_ready = async {
         while redlock.ready_in() != Some(Duration::ZERO) {
@@ -336,6 +337,6 @@ async fn guard_ends_only_by_node_clock() {
     };
     timeout(PATIENCE, is_ready).await.unwrap();
     is_clear.cancel();
-    let lease = redlock.lock("job").node_budget(WINDOW).try_acquire().await;
+    let lease = redlock.lock("job").node_budget(WINDOW / 2).try_acquire().await;
     assert!(lease.unwrap().is_held());
 }

@@ -20,8 +20,9 @@ use quorlock::{FencingToken, Lease, LockRequest, Redlock, RedlockBuilder, Releas
 
 /// Longer than any test.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
-/// A guard window with which clients have at least two heartbeats a second.
-pub(crate) const WINDOW: Duration = Duration::from_secs(3);
+/// A guard window that a test can wait out. A node must answer a heartbeat within a sixth of the window, and a
+/// busy machine needs more than a second.
+pub(crate) const WINDOW: Duration = Duration::from_secs(9);
 
 /// Builds a client with the guard, whose locks outlast the test.
 pub(crate) fn on(testbed: &Testbed) -> RedlockBuilder {
@@ -29,7 +30,7 @@ pub(crate) fn on(testbed: &Testbed) -> RedlockBuilder {
     builder.ttl(LONG).watchdog(false)
 }
 
-/// Connects without the restart guard, and with heartbeats as frequent.
+/// Connects without the restart guard, and with the frequent heartbeats of [`WINDOW`].
 pub(crate) async fn unguarded(testbed: &Testbed) -> Redlock {
     let builder = common::unguarded(testbed.urls()).guard_window(WINDOW);
     builder.node_budget(WINDOW / 3).connect().await.unwrap()

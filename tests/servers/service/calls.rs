@@ -132,6 +132,7 @@ async fn url_takes_a_list() {
     for separator in [",", ", ", " "] {
         let redlock = Redlock::builder()
             .url(testbed.urls().join(separator))
+            .connect_timeout(common::PATIENCE)
             .connect()
             .await
             .unwrap();

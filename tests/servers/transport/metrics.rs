@@ -18,7 +18,12 @@ async fn each_node_is_measured() {
     let prometheus = recorder.handle();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let testbed = testbed(3, false).await;
-    let redlock = Redlock::builder().urls(testbed.urls()).connect().await.unwrap();
+    let redlock = Redlock::builder()
+        .urls(testbed.urls())
+        .connect_timeout(common::PATIENCE)
+        .connect()
+        .await
+        .unwrap();
     for _ in 0..10 {
         let lease = redlock.lock("r").acquire().await.unwrap();
         let _ = lease.release().await;

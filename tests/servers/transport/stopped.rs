@@ -13,7 +13,10 @@ const TTL: Duration = Duration::from_secs(9);
 const STOPPED: Duration = Duration::from_millis(1_700);
 
 async fn connect(urls: Vec<String>, restart_guard: bool) -> Redlock {
-    let builder = Redlock::builder().urls(urls).restart_guard(restart_guard);
+    let builder = Redlock::builder()
+        .urls(urls)
+        .connect_timeout(common::PATIENCE)
+        .restart_guard(restart_guard);
     let builder = builder.ttl(TTL).guard_window(TTL).watchdog(false);
     builder.connect().await.unwrap()
 }

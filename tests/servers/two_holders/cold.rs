@@ -8,11 +8,11 @@ use quorlock::{AcquireError, Lease, NodeStatus, Period, Redlock, RedlockBuilder}
 use tokio::time::sleep;
 
 use crate::two_holders::disks::{back_up, put_back};
-use crate::two_holders::{WINDOW, all_up, flush, short, wide};
+use crate::two_holders::{all_up, flush, short, wide};
 use common::{PATIENCE, eventually, tell};
 
 /// A window that the tests can wait out.
-const BRIEF: Duration = Duration::from_secs(1);
+const BRIEF: Duration = Duration::from_secs(3);
 
 fn brief(urls: &[String]) -> RedlockBuilder {
     let builder = short(urls).ttl(BRIEF).guard_window(BRIEF);
@@ -59,20 +59,14 @@ async fn address_moved_to_inspected_server_is_guarded() {
         unreachable!()
     };
     flush(new).await;
-    let checking = short(&[new.url()])
-        .guard_window(3 * WINDOW)
-        .observe()
-        .connect()
-        .await
-        .unwrap();
+    let checking = short(&[new.url()]).observe().connect().await.unwrap();
     let is_ready = |node: &NodeStatus| node.left_out.is_none();
     eventually("its own guard is over", async || {
         checking.nodes().iter().all(is_ready)
     })
     .await;
     drop(checking);
-    // With a shorter window, a heartbeat may be too old when the only attempt arrives.
-    let client = || short(&[old.url()]).guard_window(3 * WINDOW);
+    let client = || short(&[old.url()]);
     attempt(client()).await.unwrap().try_detach().unwrap().unwrap();
     old.proxy().unwrap().lead_to(new.direct_addr());
     assert_refused(attempt(client()).await, 0, is_guard);

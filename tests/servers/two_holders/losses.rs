@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use quorlock::testbed::Testbed;
 use tokio::time::timeout;
 
-use crate::two_holders::{Client, Holders, WINDOW, flush, short};
+use crate::two_holders::{Client, Holders, flush, short};
 use common::{PATIENCE, eventually};
 
 /// Flushes this many of three nodes under a lease, while one client waits and another one tries again and again.
@@ -12,8 +12,7 @@ async fn flushed(losers: usize, watchdog: bool) {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
     let holders = Holders::default();
-    // The lease must last until the waiter has subscribed.
-    let builder = || short(&urls).ttl(2 * WINDOW).guard_window(2 * WINDOW);
+    let builder = || short(&urls);
     let mut first = Client::connected("first", || builder().watchdog(watchdog)).await;
     let mut second = Client::connected("second", builder).await;
     let waiter = builder().connect().await.unwrap();

@@ -21,14 +21,15 @@ use tokio::time::sleep;
 
 use common::{PATIENCE, all_up, flush, info};
 
-/// The TTL and the guard window. Short, so that a violation shows soon.
-pub(crate) const WINDOW: Duration = Duration::from_secs(3);
+/// The TTL and the guard window. Short, so that a violation shows soon. But a node must answer a heartbeat
+/// within a sixth of the window, and a busy machine needs more than a second.
+pub(crate) const WINDOW: Duration = Duration::from_secs(9);
 /// The same, where the first lease must outlast all changes to the nodes.
 pub(crate) const WIDE: Duration = Duration::from_secs(30);
 /// After this, a client counts as refused.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Longer than the guard and two heartbeat periods.
-const LONG_ENOUGH: Duration = Duration::from_secs(6);
+const LONG_ENOUGH: Duration = Duration::from_secs(15);
 const STEP: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Default)]
@@ -167,13 +168,13 @@ impl<'a> Client<'a> {
 /// Short windows. Leases are renewed.
 pub(crate) fn short<U: AsRef<str>>(urls: &[U]) -> RedlockBuilder {
     let builder = common::builder().urls(urls).ttl(WINDOW).guard_window(WINDOW);
-    builder.node_budget(WINDOW / 3).connect_timeout(PATIENCE)
+    builder.node_budget(WINDOW / 3)
 }
 
 /// Wide windows. Without renewals, no node that lost its key is repaired.
 pub(crate) fn wide<U: AsRef<str>>(urls: &[U]) -> RedlockBuilder {
     let builder = common::builder().urls(urls).ttl(WIDE).guard_window(WIDE);
-    builder.watchdog(false).connect_timeout(PATIENCE)
+    builder.watchdog(false)
 }
 
 /// Acquires the lock on two of three nodes. The third one is away meanwhile.

@@ -2,7 +2,7 @@
 
 use quorlock::testbed::{Data, Testbed};
 
-use crate::two_holders::{Client, Holders, WINDOW, acquire_on_two, info, short};
+use crate::two_holders::{Client, Holders, acquire_on_two, info, short};
 use common::eventually;
 
 /// A replacement has run for some seconds when clients first see it. The guard counts from then. The third node comes back at the
@@ -13,8 +13,7 @@ use common::eventually;
 async fn replaced(old_lives: bool) {
     let testbed = Testbed::builder().nodes(4).proxies(true).start().await.unwrap();
     let urls = testbed.urls()[..3].to_vec();
-    let window = 2 * WINDOW;
-    let builder = || short(&urls).ttl(window).guard_window(window).watchdog(false);
+    let builder = || short(&urls).watchdog(false);
     let holders = Holders::default();
     let mut first = Client::connected("first", builder).await;
     let mut second = Client::connected("second", builder).await;

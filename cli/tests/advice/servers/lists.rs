@@ -25,6 +25,7 @@ async fn other_name_and_list_end_with_their_clients() {
         let window = std::time::Duration::from_secs(2);
         let builder = quorlock::Redlock::builder()
             .urls([url])
+            .connect_timeout(common::PATIENCE)
             .ttl(window)
             .guard_window(window);
         clients.push(builder.connect().await.unwrap());
@@ -120,7 +121,10 @@ async fn clients_of_two_lists_agree_on_one() {
     let urls = testbed.urls();
     let window = std::time::Duration::from_secs(2);
     let client = async |urls: &[String]| {
-        let builder = quorlock::Redlock::builder().urls(urls).ttl(window);
+        let builder = quorlock::Redlock::builder()
+            .urls(urls)
+            .connect_timeout(common::PATIENCE)
+            .ttl(window);
         builder.guard_window(window).connect().await.unwrap()
     };
     let shows = async |words| tool(&urls, "members").await.1.contains(words);
