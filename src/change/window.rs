@@ -19,7 +19,7 @@ pub(super) fn check(plan: &Plan, own_window: Duration) -> Result<(), ChangeError
     }
     log::warn!(
         target: "quorlock::window",
-        "this change was planned without the set's guard window as its own setting, but {}",
+        "this change was planned without the set's guard window as its own setting; {}",
         advice_on_own_window(window)
     );
     Ok(())
