@@ -194,12 +194,12 @@ groups:
             line, with its --once-per: that success ends this alert. In a later period, the rerun uses that period up, so free it
             with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
             If the job is retired, run `quorlock jobs --forget NAME`.
-      # A job that has never succeeded counts from its first start.
+      # A job that has never succeeded counts from its first start. Without the series of its tolerance, it gets two periods.
       - alert: QuorlockJobOverdue
         expr: >-
           max by (job, namespace, resource) (
             time() - (quorlock_exporter_job_last_success_timestamp_seconds or quorlock_exporter_job_first_start_timestamp_seconds)
-            > quorlock_exporter_job_overdue_after_seconds
+            > (quorlock_exporter_job_overdue_after_seconds or 2 * quorlock_exporter_job_period_seconds)
           )
         for: 5m
         keep_firing_for: 5m

@@ -6,6 +6,7 @@ global:
 rule_files:
   - alerts.yml
 
+# Start an Alertmanager with alertmanager.yml. The compose testbed has none, so its alerts show only in Prometheus.
 alerting:
   alertmanagers:
     - static_configs:
