@@ -139,6 +139,7 @@ fn explain_tls(error: &io::Error) -> Option<String> {
 
     Some(match tls_cause(error)? {
         rustls::Error::InvalidCertificate(invalid) => match invalid {
+            _ if let Some(explanation) = super::algorithms::explain_signature(invalid) => explanation,
             _ if has_unknown_issuer(invalid) => {
                 "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
             }
@@ -178,11 +179,14 @@ fn is_not_valid_yet(error: &rustls::CertificateError) -> bool {
 /// Returns whether no trusted certificate has signed the server's, although one may have the issuer's name.
 #[cfg(feature = "_tls")]
 fn has_unknown_issuer(error: &rustls::CertificateError) -> bool {
-    use rustls::CertificateError::{BadSignature, UnknownIssuer};
+    use rustls::CertificateError::{
+        BadSignature, UnknownIssuer, UnsupportedSignatureAlgorithmForPublicKeyContext,
+    };
 
-    // Our lowest version of rustls lacks the variant for a trusted certificate with another type of key.
-    matches!(error, UnknownIssuer | BadSignature)
-        || format!("{error:?}").starts_with("UnsupportedSignatureAlgorithmForPublicKey")
+    matches!(
+        error,
+        UnknownIssuer | BadSignature | UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+    )
 }
 
 /// Explains an alert with which a server rejects the client's certificate. `None` for other alerts.
@@ -223,9 +227,10 @@ fn explain_passing_alert(error: &io::Error) -> Option<&'static str> {
         AlertReceived(Alert::CertificateUnknown) => Some(
             "(certificate_unknown): the client's certificate must be valid now, have extendedKeyUsage=clientAuth, and come from an authority that the server trusts",
         ),
-        // TLS 1.2 has no alert for a missing certificate.
+        // TLS 1.2 has no alert for a missing certificate. A server also sends this alert if the client supports
+        // no signature that the server's key can make.
         AlertReceived(Alert::HandshakeFailure) => Some(
-            "(handshake_failure): the client's certificate may be missing or rejected, or the two sides may share no cipher",
+            "(handshake_failure): the client's certificate may be missing or rejected, or the two sides may share no cipher, or the server may have a P-521 key, which needs a build with the feature tls-aws-lc in place of tls",
         ),
         AlertReceived(Alert::AccessDenied) => Some(
             "(access_denied): its access rules may exclude the client's certificate, or the client's address",

@@ -10,6 +10,7 @@
 //! | `carrier.rs` | the interface of another client library, which replaces the sockets |
 //! | `tls.rs` | TLS options, and the handshake |
 //! | `verifier.rs` | accepts pinned certificates, and the URL's name in the certificate of an announced server |
+//! | `algorithms.rs` | names an algorithm of a certificate that the client does not support |
 //! | `last_good.rs` | keeps the last good password or certificates, for the times when their source fails |
 //! | `precautions.rs` | keeps a password from a port for TLS, and explains a rejection of kept certificates |
 //! | `given_up.rs` | a connection whose replies nobody awaits |
@@ -27,6 +28,8 @@
 //! | `blocking.rs` | runs DNS lookups and file reads on their own threads |
 
 pub(crate) mod address;
+#[cfg(feature = "_tls")]
+mod algorithms;
 pub(crate) mod blocking;
 pub(crate) mod carrier;
 pub(crate) mod config;

@@ -1,5 +1,6 @@
 //! Encrypted connections, with the tests' own certificates.
 
+mod algorithms;
 mod announced;
 mod forwarded;
 mod storms;
