@@ -127,8 +127,10 @@ async fn examine_one(
         limit / 2,
     ) {
         Some(peers) => {
+            let polled_at = Instant::now();
             let poll = peers.poll(true).await;
-            let route = Route::to_master(node, poll.master()?).await?;
+            let mut route = Route::to_master(node, poll.master()?).await?;
+            route.polled_at = polled_at;
             let failures = poll.failures();
             (
                 route,
@@ -172,6 +174,9 @@ async fn examine_one(
     ];
     let mut replies = connection.exchange(commands).await?.into_iter();
     let info = replies.next().and_then(|reply| reply.as_str().map(Info::read));
+    if let Some(info) = &info {
+        identify::check_monitored(&route, info)?;
+    }
     let record: Option<Record> = replies
         .next()
         .and_then(|reply| reply.as_str()?.lines().next()?.parse().ok());

@@ -138,6 +138,10 @@ pub(crate) const DISCOVERY_REUSE_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for the remaining servers in the URL (seeds), once a majority has first agreed on the master. If
 /// the URL mixes sentinels of two groups, their late answers reveal that mistake.
 pub(crate) const SEED_GRACE_PERIOD: Duration = Duration::from_millis(250);
+/// How long the number of sentinels or cluster masters in the last successful poll remains a lower bound for
+/// later polls (G1). Longer than a lease with the default TTL, and short enough that a client soon follows a
+/// group or a cluster that has really shrunk.
+pub(crate) const PEER_TOTAL_LIFETIME: Duration = Duration::from_secs(60);
 /// How long to wait for the remaining hash slots that store a cluster's partition count, once enough have answered. A
 /// late reply may still reveal a different count.
 pub(crate) const METADATA_GRACE_PERIOD: Duration = Duration::from_millis(100);

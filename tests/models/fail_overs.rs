@@ -7,6 +7,8 @@
 //!
 //! Three sentinels cannot show what a reset does to the count, so one world has five. To keep that world small, its polls are single steps,
 //! and its sentinels stand in a row: they learn of the fail-over from the last one on, and are reset from the first one on.
+//! There, a client also keeps the total of its last poll, which may expire at any time. It begins with a total from before the
+//! sentinels were replaced.
 
 use stateright::{Checker, Model, Property};
 
@@ -37,6 +39,7 @@ enum Rules {
     FiveSentinels,
     FiveWithQuorumAsTheSize,
     FiveWithQuorumTwo,
+    FiveWithLastingTotal,
     Cluster,
     ClusterOnce,
     ClusterBelievesTheOwner,
@@ -64,6 +67,8 @@ struct Client {
     confirmed: Option<(u8, u8)>,
     /// The ticks that its lease has left, and the server that confirmed it last.
     lease: Option<(u8, usize)>,
+    /// The number of sentinels in its last successful poll. Zero once that lower bound has expired.
+    total: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -105,6 +110,9 @@ enum Step {
         first: usize,
         last: usize,
     },
+    TotalExpires {
+        client: usize,
+    },
     GiveUpPoll {
         client: usize,
     },
@@ -138,7 +146,10 @@ impl Rules {
     fn has_five_sentinels(self) -> bool {
         matches!(
             self,
-            Rules::FiveSentinels | Rules::FiveWithQuorumAsTheSize | Rules::FiveWithQuorumTwo
+            Rules::FiveSentinels
+                | Rules::FiveWithQuorumAsTheSize
+                | Rules::FiveWithQuorumTwo
+                | Rules::FiveWithLastingTotal
         )
     }
 
@@ -153,7 +164,7 @@ impl Rules {
     /// Returns the `quorum` setting that the count is given.
     fn quorum(self) -> usize {
         match self {
-            Rules::FiveSentinels => 3,
+            Rules::FiveSentinels | Rules::FiveWithLastingTotal => 3,
             Rules::FiveWithQuorumTwo => 2,
             _ => 1,
         }
@@ -169,8 +180,9 @@ impl Rules {
         }
     }
 
-    /// Returns the epoch that these answers confirm. The first `reset` sentinels name no other.
-    fn confirmed(self, answers: &Answers, reset: usize) -> Option<u8> {
+    /// Returns the epoch that these answers confirm for a client with this `total`, and its next total. The first `reset`
+    /// sentinels name no other.
+    fn confirmed(self, answers: &Answers, reset: usize, total: usize) -> Option<(u8, usize)> {
         let id = |sentinel: usize| sentinel.to_string().into();
         let report = |(sentinel, epoch): (usize, &Option<u8>)| {
             let others = (0..self.sentinels()).filter(|other| *other != sentinel && sentinel >= reset);
@@ -187,9 +199,9 @@ impl Rules {
             })
         };
         let least = if self == Rules::FiveWithQuorumAsTheSize {
-            3
+            total.max(3)
         } else {
-            0
+            total
         };
         let count = Count::of(
             &Vec::from_iter(answers.iter().enumerate().filter_map(report)),
@@ -208,7 +220,7 @@ impl Rules {
             }
             _ => count.is_confirmed(),
         };
-        is_believed.then_some(epoch)
+        is_believed.then_some((epoch, count.reported))
     }
 
     /// Returns the age of the server's record, if a client with this epoch accepts the record.
@@ -296,7 +308,14 @@ impl Model for Rules {
             sentinels: vec![0; self.sentinels()],
             reset: 0,
             servers: [Some((0, W + P)), None].map(|record| Server { record, key: None }),
-            clients: Default::default(),
+            clients: [Client {
+                total: if self.has_five_sentinels() {
+                    2 * MOST_SENTINELS
+                } else {
+                    0
+                },
+                ..Client::default()
+            }; 2],
             event: None,
         }]
     }
@@ -310,6 +329,9 @@ impl Model for Rules {
         }
         if self.has_five_sentinels() {
             state.steps_of_five(steps);
+            if *self != Rules::FiveWithLastingTotal {
+                steps.extend([0, 1].map(|client| Step::TotalExpires { client }));
+            }
         } else {
             state.steps_of_three(*self, steps);
         }
@@ -351,7 +373,7 @@ impl Model for Rules {
                 let (mut answers, age) = client.poll.unwrap_or_default();
                 answers[sentinel].get_or_insert(state.sentinels[sentinel]);
                 client.poll = Some((answers, age));
-                if let Some(epoch) = self.confirmed(&answers, state.reset) {
+                if let Some((epoch, _)) = self.confirmed(&answers, state.reset, 0) {
                     let age = if *self == Rules::FreshFromThePollsEnd {
                         0
                     } else {
@@ -371,8 +393,11 @@ impl Model for Rules {
                         .contains(&sentinel)
                         .then_some(state.sentinels[sentinel]);
                 }
-                next.clients[client].confirmed = Some((self.confirmed(&answers, state.reset)?, P));
+                let client = &mut next.clients[client];
+                let (epoch, total) = self.confirmed(&answers, state.reset, client.total)?;
+                (client.confirmed, client.total) = (Some((epoch, P)), total);
             }
+            Step::TotalExpires { client } => next.clients[client].total = 0,
             Step::GiveUpPoll { client } => next.clients[client].poll = None,
             // However long ago the poll was.
             Step::Identify { client } => {
@@ -442,6 +467,12 @@ fn a_group_has_one_holder_through_a_fail_over() {
 #[test]
 fn five_sentinels_keep_one_holder_despite_reset() {
     exhaust(Rules::FiveSentinels);
+}
+
+#[test]
+fn a_total_that_never_expires_stops_the_locks_for_good() {
+    let checker = Rules::FiveWithLastingTotal.checker().spawn_bfs().join();
+    assert!(checker.discovery(GOES_ON).is_none());
 }
 
 #[test]

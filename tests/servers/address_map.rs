@@ -1,9 +1,12 @@
 //! The address map: its spellings and its errors. `tls/forwarded.rs` takes it through fail-overs.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use common::cluster::{Cluster, SLOTS, id};
-use common::{PATIENCE, eventually, tell};
+use common::forwarder::{Forwarder, unchanged};
+use common::{PATIENCE, acquire_on_all, eventually, info, keys, tell};
+use quorlock::cli::BuilderExt;
 use quorlock::node::NodeState;
 use quorlock::testbed::Testbed;
 use quorlock::{AddressMap, NodeConfig, Redlock};
@@ -96,4 +99,39 @@ async fn server_with_another_id_does_not_vote() {
     assert_eq!(lease.votes().yes(), 2);
     let keys = tell(&foreign.0.nodes()[0], &["KEYS", "*job*"]).await;
     assert!(keys.as_array().unwrap().is_empty(), "{keys:?}");
+}
+
+/// The wrong map stands for a group that announces 127.0.0.1 to a client with a Redis of its own.
+#[tokio::test]
+async fn server_that_the_sentinels_do_not_monitor_is_refused() {
+    let foreign = Testbed::builder().nodes(1).start().await.unwrap();
+    let group = Testbed::builder().nodes(1).sentinels(1).start().await.unwrap();
+    let (master, foreign) = (&group.nodes()[0], &foreign.nodes()[0]);
+    eventually(
+        "the server is older than the sentinel's last INFO can be",
+        async || info(foreign, "uptime_in_seconds").await.parse::<u64>().unwrap() > 14,
+    )
+    .await;
+    let builder = |reachable: SocketAddr| {
+        let map = format!("{}={reachable}", master.addr()).parse().unwrap();
+        let node = NodeConfig::from_url(&group.urls()[0]).unwrap();
+        Redlock::builder()
+            .node(node.with_address_map(map))
+            .restart_guard(false)
+    };
+    let (misled, _) = builder(foreign.addr()).connect_without_quorum().await.unwrap();
+    eventually("the server is refused", async || {
+        matches!(&misled.nodes()[0].state, NodeState::Down(fault) if fault.to_string().contains("the sentinels monitor"))
+    })
+    .await;
+    assert_eq!(keys(foreign).await, 0);
+
+    // A proxy before the master passes on the master's run ID.
+    let proxy = Forwarder::start(master.addr(), || (unchanged, unchanged)).await;
+    let redlock = builder(proxy.addr())
+        .connect_timeout(PATIENCE)
+        .connect()
+        .await
+        .unwrap();
+    assert!(acquire_on_all(&redlock, "job").await.is_held());
 }

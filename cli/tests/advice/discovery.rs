@@ -3,9 +3,9 @@
 use common::cluster::Cluster;
 use common::group::Group;
 use common::tell;
-use quorlock::testbed::{Data, SERVICE_NAME, TestNode};
+use quorlock::testbed::{Data, SERVICE_NAME, TestNode, Testbed};
 
-use crate::support::{eventually, finish, text, with};
+use crate::support::{eventually, finish, outcome, text, with};
 
 async fn run(url: &str, options: &[&str]) -> (bool, String) {
     let arguments = [&["run", "--no-wait"], options, &["job", "--", "true"]].concat();
@@ -117,5 +117,40 @@ async fn advice_about_sentinels_works() {
         others.as_array().unwrap().len() == 2
     })
     .await;
+    assert_locks(url, &[]).await;
+}
+
+/// Replaces the ID in a sentinel's file, or deletes it. Like a template, the file then lists no other sentinel.
+async fn stop_and_set_id(sentinel: &TestNode, id: Option<&str>) {
+    sentinel.kill().await.unwrap();
+    let file = sentinel.folder().join("server.conf");
+    let old = std::fs::read_to_string(&file).unwrap();
+    let is_kept = |line: &&str| !line.starts_with("sentinel myid") && !line.contains("known-sentinel");
+    let mut lines = Vec::from_iter(old.lines().filter(is_kept).map(str::to_owned));
+    lines.extend(id.map(|id| format!("sentinel myid {id}")));
+    std::fs::write(&file, lines.join("\n")).unwrap();
+}
+
+#[tokio::test]
+async fn sentinels_with_one_id_are_named() {
+    let testbed = Testbed::builder().nodes(1).sentinels(3).start().await.unwrap();
+    let (url, sentinels, id) = (&testbed.urls()[0], testbed.sentinels(), "ab".repeat(20));
+    for sentinel in sentinels {
+        stop_and_set_id(sentinel, Some(&id)).await;
+    }
+    for sentinel in sentinels {
+        sentinel.restart(Data::Keep).await.unwrap();
+    }
+    let (with_one_sentinel, _) = url.split_once("&node=").unwrap();
+    for url in [url, with_one_sentinel] {
+        let said = refusal(url, &[], &id).await;
+        assert!(said.contains("delete the line `sentinel myid`"), "{said}");
+        let (_, report) = outcome(&[url.to_owned()], &["doctor"]).await;
+        assert!(report.contains(&id) && !report.contains("firewall"), "{report}");
+    }
+    for sentinel in &sentinels[1..] {
+        stop_and_set_id(sentinel, None).await;
+        sentinel.restart(Data::Keep).await.unwrap();
+    }
     assert_locks(url, &[]).await;
 }

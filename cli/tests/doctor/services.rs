@@ -172,3 +172,21 @@ async fn service_without_run_id_cannot_be_used() {
         }
     }
 }
+
+/// Such a service hides its failovers. A user without the restart guard has accepted a second holder.
+#[tokio::test]
+async fn service_with_run_id_zero_is_refused_unless_the_guard_is_off() {
+    let testbed = one_node().await;
+    let info = "# Server\r\nredis_version:7.1\r\nrun_id:0\r\nrole:master\r\n";
+    let answer = |words: &[String]| (words[0] == "INFO").then(|| vec!["ECHO".into(), info.into()]);
+    let service = Forwarder::rewriting(testbed.nodes()[0].addr(), answer).await;
+    let (guarded, unguarded) = ([service.url()], [format!("{}?restart_guard=off", service.url())]);
+    let run = ["run", "job", "--", "true"];
+    for (command, expected) in [(&run[..], 78), (&["doctor"], 1)] {
+        let (code, said) = outcome(&guarded, command).await;
+        assert!(code == expected && said.contains("or is always 0"), "{said}");
+    }
+    for command in [&run[..], &["status"], &["locks"], &["show", "job"]] {
+        succeeds(&unguarded, command).await;
+    }
+}

@@ -48,6 +48,8 @@ impl RedlockBuilder {
     ///
     /// During a failover, a standalone address may lead to a replica. If the other nodes are too few, the call logs a warning, and waits
     /// for a master [as for a node that is down](Self::connect_within), but for a minute at most.
+    /// If the sentinels do not know a group's name, the call tries again until its timeout, because their address
+    /// may lead to another sentinel the next time.
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.

@@ -101,6 +101,11 @@ impl QuorumWait<'_> {
     /// Returns the result of `connect`, or `None` to keep waiting.
     fn check(&mut self, health: &Health) -> Option<Result<(), ConnectError>> {
         let now = Instant::now();
+        // A load balancer may lead the next attempt to another sentinel, which knows the group.
+        if now < self.deadline && health.nodes.iter().any(is_unknown_to_sentinels) {
+            self.grace_deadline = None;
+            return None;
+        }
         let all_answered = health
             .nodes
             .iter()
@@ -281,6 +286,14 @@ fn is_ready(node: &NodeHealth) -> bool {
 
 fn is_replica(node: &NodeHealth) -> bool {
     node.state == NodeState::Down(Fault::Unfit(Unfit::Replica))
+}
+
+/// Returns whether the sentinels that have answered do not know the group's name.
+fn is_unknown_to_sentinels(node: &NodeHealth) -> bool {
+    matches!(
+        node.state,
+        NodeState::Down(Fault::Unfit(Unfit::UnknownService { .. }))
+    )
 }
 
 /// Returns whether nothing listens at the node's address.

@@ -7,11 +7,22 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::protocol::quorum::quorum;
 
 /// The host that a cluster announces for a server whose host name is not set.
 pub(crate) const UNKNOWN_HOST: &str = "?";
+
+/// Allows for a server's uptime in whole seconds, and for a sentinel that is slow to read its master's `INFO`.
+const UPTIME_MARGIN: Duration = Duration::from_secs(2);
+
+/// What a sentinel reports about the last `INFO` that it has read from its master.
+#[derive(Clone, Debug)]
+pub(crate) struct LastInfo {
+    pub(crate) run_id: Arc<str>,
+    pub(crate) age: Duration,
+}
 
 /// A master, as a sentinel or a cluster server announces it.
 ///
@@ -27,6 +38,8 @@ pub(crate) struct Master {
     pub(crate) id: Option<Arc<str>>,
     /// The address of the sentinel or cluster server that announced this address. Only messages use it.
     pub(crate) announced_by: Option<Arc<str>>,
+    /// One entry for each sentinel that names this master, and has read its `INFO`. Empty on a cluster.
+    pub(crate) last_infos: Vec<LastInfo>,
 }
 
 impl Master {
@@ -38,6 +51,7 @@ impl Master {
             epoch: 0,
             id: None,
             announced_by: None,
+            last_infos: Vec::new(),
         }
     }
 
@@ -48,6 +62,16 @@ impl Master {
 
     pub(crate) fn has_host(&self) -> bool {
         &*self.host != UNKNOWN_HOST
+    }
+
+    /// Returns whether the server with this `run_id` cannot be the one that the sentinels monitor (G2). The
+    /// server had run for at least `uptime` when the poll began.
+    ///
+    /// Another run ID alone proves nothing, because the master may have restarted since a sentinel's last `INFO`.
+    pub(crate) fn rules_out(&self, run_id: &str, uptime: Duration) -> bool {
+        let uptime = uptime.saturating_sub(UPTIME_MARGIN);
+        let shows_other_server = |info: &LastInfo| *info.run_id != *run_id && uptime > info.age;
+        !self.last_infos.is_empty() && self.last_infos.iter().all(shows_other_server)
     }
 
     fn has_address_of(&self, other: &Master) -> bool {
@@ -115,8 +139,15 @@ impl Count {
             .iter()
             .map(|report| (report, count_agreeing(reports, &report.master)))
             .max_by_key(|(_, agreeing)| *agreeing)?;
+        let agreeing_reports = reports
+            .iter()
+            .filter(|report| report.master == most_reported.master);
+        let last_infos = agreeing_reports.flat_map(|report| &report.master.last_infos);
         Some(Count {
-            master: usual_spelling(reports, &most_reported.master).clone(),
+            master: Master {
+                last_infos: last_infos.cloned().collect(),
+                ..usual_spelling(reports, &most_reported.master).clone()
+            },
             agreeing,
             reported,
             size: reported.max(least),
@@ -207,6 +238,34 @@ mod tests {
             confirmed(&[report("a", 1, 0, "bc"), report("a", 1, 0, "bc")]),
             None
         );
+    }
+
+    #[test]
+    fn server_is_ruled_out_only_if_it_is_older_than_each_info_of_another() {
+        for (run_ids, uptime, is_ruled_out) in [
+            ([Some("other"), Some("other")], 12, true),
+            // The master may have restarted since those `INFO`s.
+            ([Some("other"), Some("other")], 11, false),
+            ([Some("found"), Some("other")], 60, false),
+            ([None, Some("other")], 60, true),
+            ([None, None], 60, false),
+        ] {
+            // The third sentinel names another master, so its run ID does not count.
+            let mut reports = [
+                report("a", 1, 1, "bc"),
+                report("b", 1, 1, "ac"),
+                report("c", 2, 0, "ab"),
+            ];
+            for (report, run_id) in reports.iter_mut().zip(run_ids.into_iter().chain([Some("found")])) {
+                report.master.last_infos.extend(run_id.map(|run_id| LastInfo {
+                    run_id: run_id.into(),
+                    age: Duration::from_secs(9),
+                }));
+            }
+            let master = Count::of(&reports, 0).unwrap().master;
+            let verdict = master.rules_out("found", Duration::from_secs(uptime));
+            assert_eq!(verdict, is_ruled_out, "{run_ids:?} {uptime}");
+        }
     }
 
     #[test]

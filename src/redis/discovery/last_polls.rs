@@ -9,7 +9,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 
+use tokio::time::Instant;
+
 use crate::protocol::set::poll::Count;
+use crate::protocol::timeouts::PEER_TOTAL_LIFETIME;
 use crate::redis::wire::address::HostAndPort;
 use crate::sys::mutex::lock;
 
@@ -17,10 +20,24 @@ use crate::sys::mutex::lock;
 #[derive(Clone)]
 pub(super) struct Confirmed {
     pub(super) count: Count,
+    /// When the poll ended.
+    pub(super) at: Instant,
     /// The IDs of the sentinels or cluster masters.
     pub(super) ids: BTreeSet<Arc<str>>,
     /// Their addresses, and those in the URL.
     pub(super) addresses: BTreeSet<HostAndPort>,
+}
+
+impl Confirmed {
+    /// Returns the number of peers that a poll must assume at least. Zero once this result is old: the missing
+    /// peers may be gone for good, so the client counts as a new client does.
+    pub(super) fn min_peers(&self) -> usize {
+        if self.at.elapsed() < PEER_TOTAL_LIFETIME {
+            self.count.reported
+        } else {
+            0
+        }
+    }
 }
 
 type Entry = Mutex<Option<Confirmed>>;

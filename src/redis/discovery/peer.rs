@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use tokio_util::bytes::BytesMut;
 
 use super::question::{Answer, Question, malformed};
 use super::slot_map::{self, Masters, SlotMap, own_id};
 use crate::node::{Fault, Unfit};
-use crate::protocol::set::poll::Master;
+use crate::protocol::set::poll::{LastInfo, Master};
 use crate::protocol::timeouts::{DISCOVERY_REUSE_DELAY, LOOK_UP_WAIT};
 use crate::redis::config::node_config::{Current, NodeConfig};
 use crate::redis::wire::address::{Addresses, HostAndPort, shown};
@@ -311,10 +312,12 @@ fn parse_sentinel(replies: &[Value], sentinel: &str) -> Option<Answer> {
     };
     let [host, port] = &address[..] else { return None };
     let id: Arc<str> = id.as_str()?.into();
+    let (host, port) = (host.as_str()?, port.as_str()?);
     let master = Master {
         epoch: state.field("config-epoch")?.parse().ok()?,
         announced_by: Some(sentinel.into()),
-        ..Master::at(host.as_str()?, port.as_str()?.parse().ok()?)
+        last_infos: Vec::from_iter(parse_last_info(state, host, port)),
+        ..Master::at(host, port.parse().ok()?)
     };
     let mut peers = BTreeMap::new();
     for other in others {
@@ -330,6 +333,18 @@ fn parse_sentinel(replies: &[Value], sentinel: &str) -> Option<Answer> {
     })
 }
 
+/// Reads from the reply to `SENTINEL MASTER` what the sentinel knows of the server at this address. `None`
+/// before its first `INFO` of that server, and while it leads a failover: `state` then describes the old master.
+fn parse_last_info(state: &Value, host: &str, port: &str) -> Option<LastInfo> {
+    if state.field("ip")? != host || state.field("port")? != port {
+        return None;
+    }
+    Some(LastInfo {
+        run_id: state.field("runid").filter(|id| !id.is_empty())?.into(),
+        age: Duration::from_millis(state.field("info-refresh")?.parse().ok()?),
+    })
+}
+
 /// Parses an entry of `SENTINEL SENTINELS` into that sentinel's ID and address.
 fn parse_other_sentinel(entry: &Value) -> Option<(Arc<str>, Option<HostAndPort>)> {
     // A sentinel is listed with port 0 after another sentinel has taken over its address. It still counts towards the group's size.
@@ -338,4 +353,22 @@ fn parse_other_sentinel(entry: &Value) -> Option<(Arc<str>, Option<HostAndPort>)
         entry.field("runid")?.into(),
         entry.field("ip").map(Arc::from).zip(port),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_id_counts_only_for_the_master_that_is_named() {
+        let last_info = |run_id: &str, named_port| {
+            let fields = ["ip", "h", "port", "1", "runid", run_id, "info-refresh", "250"];
+            let state = Value::List(fields.map(|text| Value::Text(text.as_bytes().into())).into());
+            parse_last_info(&state, "h", named_port).map(|info| (info.run_id, info.age.as_millis()))
+        };
+        assert_eq!(last_info("abc", "1"), Some(("abc".into(), 250)));
+        assert_eq!(last_info("", "1"), None);
+        // The leader of a failover already names the new master.
+        assert_eq!(last_info("abc", "2"), None);
+    }
 }

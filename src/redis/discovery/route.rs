@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::poll::DiscoveryPeers;
 use crate::node::Fault;
@@ -33,6 +34,8 @@ pub(crate) struct Route {
     pub(crate) login: Login,
     /// The master that a majority of the sentinels or cluster masters named, at its announced address. `None` for a standalone server.
     pub(crate) master: Option<Master>,
+    /// When the poll that named `master` began.
+    pub(crate) polled_at: Instant,
     /// Whether the node is a hash slot of a cluster.
     pub(crate) is_slot: bool,
     /// The resolver of `master`'s host name. `None` if the caller has chosen the address.
@@ -64,7 +67,9 @@ impl Route {
                 route.fallback = choice.fallback;
                 return Ok(route);
             };
-            let route = Route::to(node, None, Some(peers.master().await?)).await?;
+            let polled_at = Instant::now();
+            let mut route = Route::to(node, None, Some(peers.master().await?)).await?;
+            route.polled_at = polled_at;
             let addresses = peers.master_addresses(&route.config);
             route.resolved_by(addresses, max_wait).await
         })
@@ -118,6 +123,7 @@ impl Route {
                 config,
                 login,
                 master,
+                polled_at: Instant::now(),
                 is_slot: node.slot().is_some(),
                 master_addresses: None,
                 fallback: None,

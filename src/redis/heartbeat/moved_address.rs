@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -162,7 +161,7 @@ async fn identify_as(node: &NodeConfig, endpoint: &Endpoint, link: &Link) -> Res
     Ok(Some(Reached {
         run_id: run_id.into(),
         is_master,
-        uptime: info.number("uptime_in_seconds").map(Duration::from_secs),
+        uptime: info.uptime(),
         has_run_replicaof: is_other_master && has_run_replicaof(&mut connection).await,
     }))
 }

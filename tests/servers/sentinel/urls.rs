@@ -1,4 +1,4 @@
-//! A group's URL: its spellings, and mistakes, which get a clear error at once.
+//! A group's URL: its spellings, and mistakes, which get a clear error.
 
 use common::PATIENCE;
 use quorlock::cli::BuilderExt;
@@ -105,11 +105,6 @@ async fn config_errors_are_reported_at_once() {
         .unwrap();
     assert!(redlock.lock("job").acquire().await.unwrap().is_held());
 
-    let name = "other".into();
-    assert_eq!(
-        refusal(&url.replace("=quorlock", "=other")).await,
-        Fault::Unfit(Unfit::UnknownService { name })
-    );
     let at_the_master = url.replace(&sentinel.addr().to_string(), &master.addr().to_string());
     assert_eq!(refusal(&at_the_master).await, Fault::Unfit(Unfit::NoSentinel));
     assert_eq!(refusal(&sentinel.url()).await, Fault::Unfit(Unfit::Sentinel));
@@ -123,6 +118,19 @@ async fn config_errors_are_reported_at_once() {
         refusal(&url.replace(":s3cret+@", "")).await,
         Fault::Auth { code: "NOAUTH" }
     );
+}
+
+/// This error takes the connect timeout, because the address may lead to another sentinel the next time.
+#[tokio::test]
+async fn mistyped_group_name_is_reported() {
+    let testbed = Testbed::builder().nodes(1).sentinels(1).start().await.unwrap();
+    let builder = common::builder().urls([testbed.urls()[0].replace("=quorlock", "=other")]);
+    let error = builder.connect_timeout(PATIENCE / 4).connect().await.unwrap_err();
+    let ConnectError::Misconfigured(votes) = error else {
+        panic!("{error:?}")
+    };
+    let fault = Fault::Unfit(Unfit::UnknownService { name: "other".into() });
+    assert_eq!(votes.iter().next().unwrap().answer, Some(Err(fault)));
 }
 
 #[tokio::test]

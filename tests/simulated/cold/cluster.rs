@@ -1,4 +1,5 @@
-//! A Redis Cluster of six shards that never fail over. Its slots are spread evenly, and never move.
+//! A Redis Cluster of six shards that never fail over. Its slots are spread evenly, and move only if a test
+//! lowers the number of shards.
 
 use common::cluster::{partition_of, slot_numbers};
 
@@ -29,10 +30,10 @@ pub(super) fn name_in(beginning: &str, partition: usize, partitions: usize) -> S
 }
 
 /// Returns a shard's reply to a subcommand of `CLUSTER`.
-pub(super) fn reply(shard: usize, subcommand: &[u8]) -> Resp {
+pub(super) fn reply(shard: usize, shards: usize, subcommand: &[u8]) -> Resp {
     match subcommand {
         b"MYID" => id(shard),
-        b"SLOTS" => Resp::Array((0..SHARDS).map(range_of_slots).collect()),
+        b"SLOTS" => Resp::Array((0..shards).map(|shard| range_of_slots(shard, shards)).collect()),
         b"INFO" => bulk(&format!("cluster_state:ok\r\ncluster_current_epoch:{SHARDS}\r\n")),
         other => panic!("CLUSTER {}", other.escape_ascii()),
     }
@@ -42,8 +43,8 @@ fn id(shard: usize) -> Resp {
     bulk(&format!("{:040x}", shard + 1))
 }
 
-fn range_of_slots(shard: usize) -> Resp {
-    let first_slot = |shard: usize| (shard * SLOTS).div_ceil(SHARDS) as i64;
+fn range_of_slots(shard: usize, shards: usize) -> Resp {
+    let first_slot = |shard: usize| (shard * SLOTS).div_ceil(shards) as i64;
     let address = address(shard);
     let (host, port) = address.split_once(':').unwrap();
     Resp::Array(vec![

@@ -10,7 +10,7 @@
 //!
 //! | files | |
 //! |---|---|
-//! | `world.rs`, `process.rs`, `network.rs`, `latency.rs`, `wire.rs`, `server.rs`, `cluster.rs`, `slowness.rs`, `clock.rs` | the simulator |
+//! | `world.rs`, `process.rs`, `network.rs`, `latency.rs`, `wire.rs`, `server.rs`, `cluster.rs`, `sentinel.rs`, `slowness.rs`, `clock.rs` | the simulator |
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy/` | a scenario with long-running clients under network and clock faults, with and without membership changes |
 //! | `distant/` | a scenario with unequal distances, slow nodes and a minority that is down, which also checks the clients' answers |
@@ -23,6 +23,7 @@
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
 //! | `multi_locks.rs` | directed runs with multi-locks that need several calls to a server, as on a partitioned cluster |
 //! | `long_lists.rs` | directed runs with multi-locks that take their free resources in strides |
+//! | `discovery.rs` | sentinels and cluster masters change under a running client, or name the wrong server |
 //! | `storms.rs` | connections and subscriptions outlast a stall |
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `admission.rs` | directed runs with calls that wait for admission |
@@ -53,6 +54,7 @@ mod cancelled;
 mod changes;
 mod clock;
 mod cluster;
+mod discovery;
 mod distant;
 mod evictions;
 mod faults;
@@ -78,6 +80,7 @@ mod replay;
 mod rescues;
 mod scenes;
 mod seeds;
+mod sentinel;
 mod server;
 mod slow_nodes;
 mod slowness;

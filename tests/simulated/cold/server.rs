@@ -10,6 +10,7 @@ use quorlock::simulation::{OwnerToken, lock_script};
 use super::cluster;
 use super::network::ConnectionId;
 use super::observer::Observer;
+use super::sentinel::Sentinel;
 use crate::node_model::{self, Keyspace, Resp, Runner};
 
 thread_local! {
@@ -53,6 +54,10 @@ pub(super) struct Server {
     pub(super) run_id: u64,
     /// The server's number in its cluster. `None` for a standalone server.
     pub(super) shard: Option<usize>,
+    /// The number of shards that the server lists.
+    pub(super) shards: usize,
+    /// What the server reports as a sentinel. `None` if it is not a sentinel.
+    pub(super) sentinel: Option<Sentinel>,
     /// The replication ID of the former master if the server is a promoted replica, and otherwise zero.
     pub(super) former_master: u64,
     /// Changes only the role that the server reports.
@@ -87,6 +92,8 @@ impl Server {
             policy,
             run_id,
             shard: None,
+            shards: cluster::SHARDS,
+            sentinel: None,
             former_master: 0,
             is_replica: false,
             replicas: 0,
@@ -247,7 +254,12 @@ impl Server {
             [b"PING"] if self.subscriptions.contains_key(&from) => Resp::Array(vec![bulk("pong"), bulk("")]),
             [b"PING"] => Resp::Status("PONG"),
             [b"CLIENT", ..] => Resp::Status("OK"),
-            [b"CLUSTER", subcommand] => cluster::reply(self.shard.unwrap(), subcommand),
+            [b"CLUSTER", subcommand] => cluster::reply(self.shard.unwrap(), self.shards, subcommand),
+            [b"SENTINEL", subcommand, ..] => self
+                .sentinel
+                .as_ref()
+                .unwrap()
+                .reply(subcommand, self.keyspace.now),
             [b"CONFIG", b"GET", b"*appendfsync*"] => Resp::Array(vec![bulk("appendfsync"), bulk("always")]),
             [b"SCRIPT", b"LOAD", text] => bulk(&self.load(text)),
             [b"EVAL", text, rest @ ..] => {

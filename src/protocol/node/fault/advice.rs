@@ -38,6 +38,12 @@ pub enum Advice {
     /// Let each server of a cluster announce an address.
     #[error("Set cluster-announce-hostname on every server, or set cluster-preferred-endpoint-type to ip")]
     AnnounceHost,
+    /// Give each sentinel an ID of its own.
+    #[error(
+        "Sentinels that were started from copies of one file share its ID, and count as one: stop each of them \
+         in turn, delete the line `sentinel myid` from its file, and start it again"
+    )]
+    SeparateSentinelIds,
 }
 
 /// Returns `conjunction` and `advice`, to end a message with. Empty without advice.

@@ -221,6 +221,13 @@ impl Fault {
         Fault::disconnected(Reason::caused_by([Cause::SlotMoving], finding))
     }
 
+    /// Returns the fault of a server that is not the master that the sentinels monitor (G2).
+    pub(crate) fn unmonitored_server() -> Fault {
+        Fault::disconnected(
+            "the address leads to another server than the one that the sentinels monitor (another run id)",
+        )
+    }
+
     pub(crate) fn timed_out(stage: Stage) -> Fault {
         let mut causes = vec![Cause::ConnectTimeout];
         match stage {

@@ -168,6 +168,7 @@ impl Link {
             let dialled_at = endpoint.time.uptime(Instant::now());
             let mut connection = endpoint.dial(route).await?;
             let info = succession::read_info(&mut connection).await?;
+            identify::check_monitored(route, &info)?;
             let has_moved = info.text("role") != Some("master")
                 || endpoint.is_other_server(info.text("run_id").unwrap_or_default());
             if has_moved {
@@ -226,6 +227,10 @@ impl Link {
             Some(master) if !is_slot => Some(master.epoch),
             _ => None,
         };
+        // A user who has turned the restart guard off has accepted what an unnoticed restart can cause.
+        if endpoint.rules.is_guarded {
+            probe::check_run_id_can_change(info).map_err(Fault::Unfit)?;
+        }
         let process = probe::process(info, epoch, is_slot).map_err(Fault::Unfit)?;
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);

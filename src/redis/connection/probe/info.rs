@@ -1,6 +1,8 @@
 //! Parses the reply to `INFO`, which has one `name:value` field per line, and hides the differences between Redis and
 //! Valkey.
 
+use std::time::Duration;
+
 /// The fields of an `INFO`, by name. Each heartbeat reads a few of some 200, so they are searched and not indexed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Info(String);
@@ -26,6 +28,11 @@ impl Info {
         ["run_id", "maxmemory_policy", "evicted_keys", "role"]
             .iter()
             .all(|name| self.text(name).is_some())
+    }
+
+    /// Returns how long the server's process has run, in whole seconds.
+    pub(crate) fn uptime(&self) -> Option<Duration> {
+        self.number("uptime_in_seconds").map(Duration::from_secs)
     }
 
     /// Returns the server's own version. Valkey's `redis_version` is always 7.2.4, the Redis that it is compatible with.

@@ -78,6 +78,22 @@ pub(crate) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<
     })
 }
 
+/// Fails if the server reports a placeholder as its `run_id`, which no restart or failover changes. The restart
+/// guard would never begin there.
+pub(crate) fn check_run_id_can_change(info: &Info) -> Result<(), Unfit> {
+    if info.text("run_id").is_some_and(is_placeholder) {
+        return Err(Unfit::NoRunId {
+            service: hosted_service(info),
+        });
+    }
+    Ok(())
+}
+
+/// Returns whether an ID has only zeros, which servers report in place of an ID that they lack.
+pub(crate) fn is_placeholder(id: &str) -> bool {
+    !id.is_empty() && id.bytes().all(|digit| digit == b'0')
+}
+
 /// Returns the name of the hosted service that has written this `INFO`, if the service is known.
 fn hosted_service(info: &Info) -> Option<&'static str> {
     if info.text("upstash_version").is_some() {
