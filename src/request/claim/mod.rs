@@ -164,12 +164,12 @@ impl Claim {
     /// Sends the deletion to all nodes (L1).
     #[inline(always)]
     pub(crate) fn send_release(&mut self, effects: ReleaseEffects) -> Release {
-        Release::send(self.give_up(effects))
+        Release::send(self.prepare_deletion(effects))
     }
 
     /// Leaves the deletion to the cleanup (L2).
     pub(crate) fn release_in_background(&mut self, effects: ReleaseEffects) {
-        self.give_up(effects).delete_in_background();
+        self.prepare_deletion(effects).delete_in_background();
     }
 
     /// Leaves the key on the nodes. Acquires that slow nodes have not answered yet continue.
@@ -178,7 +178,7 @@ impl Claim {
     }
 
     /// Cancels the acquires that are not sent yet, and returns the key with the request that deletes it.
-    fn give_up(
+    fn prepare_deletion(
         &mut self,
         ReleaseEffects {
             notice,
