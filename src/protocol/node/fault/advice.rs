@@ -40,8 +40,9 @@ pub enum Advice {
     AnnounceHost,
     /// Give each sentinel an ID of its own.
     #[error(
-        "Sentinels that were started from copies of one file share its ID, and count as one: stop each of them \
-         in turn, delete the line `sentinel myid` from its file, and start it again"
+        "Sentinels that were started from copies of one file share its ID, and count as one. If SENTINEL MYID \
+         gives the same ID on several sentinels, stop each of them in turn, \
+         delete the line `sentinel myid` from its file, and start it again"
     )]
     SeparateSentinelIds,
 }

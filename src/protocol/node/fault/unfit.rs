@@ -155,7 +155,8 @@ pub enum Unfit {
     /// The server's `INFO` has no `run_id`, as on serverless services. Clients could not notice a restart or a failover.
     /// A `run_id` of 0 is refused for the same reason, unless the restart guard is off.
     #[error(
-        "it is {}, and cannot be used: run_id is missing from its INFO, or is always 0, so a restart that loses locks would go unnoticed",
+        "it is {}, and cannot be used: run_id is missing from its INFO, or is always 0, so a restart that loses locks would go unnoticed. \
+         A run_id of 0 is accepted only with the restart guard off (?restart_guard=off in the URL)",
         .service.unwrap_or("a service or proxy")
     )]
     #[non_exhaustive]
