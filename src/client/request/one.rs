@@ -173,7 +173,7 @@ impl LockRequest<One> {
     ///
     /// An `impl AsyncFnOnce` is no `FnOnce` to the compiler. To pass one on, wrap it in a closure:
     ///
-    /// ```rust
+    /// ```no_run
     /// # use quorlock::{LeaseHandle, Redlock, RunError};
     /// async fn locked(redlock: &Redlock, work: impl AsyncFnOnce(LeaseHandle) -> Result<(), RunError>) -> Result<(), RunError> {
     ///     redlock.lock("profile:7").try_run(|lease| work(lease)).await
