@@ -5,7 +5,7 @@ use common::group::Group;
 use common::tell;
 use quorlock::testbed::{Data, SERVICE_NAME, TestNode, Testbed};
 
-use crate::support::{eventually, finish, outcome, text, with};
+use crate::support::{eventually, finish, keep_default_connect_timeout, outcome, text, with};
 
 async fn run(url: &str, options: &[&str]) -> (bool, String) {
     let arguments = [&["run", "--no-wait"], options, &["job", "--", "true"]].concat();
@@ -133,6 +133,7 @@ async fn stop_and_set_id(sentinel: &TestNode, id: Option<&str>) {
 
 #[tokio::test]
 async fn sentinels_with_one_id_are_named() {
+    keep_default_connect_timeout();
     let testbed = Testbed::builder().nodes(1).sentinels(3).start().await.unwrap();
     let (url, sentinels, id) = (&testbed.urls()[0], testbed.sentinels(), "ab".repeat(20));
     for sentinel in sentinels {

@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair};
 use tempfile::TempDir;
 
 use super::finds;
-use crate::support::{Running, finish, outcome, text, with};
+use crate::support::{Running, finish, keep_default_connect_timeout, outcome, text, with};
 
 /// A server that wants client certificates. Its own certificate is also its authority, and is for servers only.
 struct Server {
@@ -69,6 +69,7 @@ impl Server {
 
 #[tokio::test]
 async fn client_certificate_for_servers_only_is_named() {
+    keep_default_connect_timeout();
     for version in ["TLSv1.2", "TLSv1.3"] {
         let server = Server::start(version).await;
         let words = "extendedKeyUsage=clientAuth";

@@ -9,7 +9,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, Running, eventually, finish, holder, json, program, text, with};
+use crate::support::{
+    PATIENCE, Running, eventually, finish, holder, json, keep_default_connect_timeout, program, text, with,
+};
 use crate::{behind_proxies, one_node};
 use common::http::{ask, ask_as};
 
@@ -359,6 +361,7 @@ async fn programs_read_the_address_as_json() {
 
 #[tokio::test]
 async fn only_the_log_has_the_stderr_of_a_credentials_command() {
+    keep_default_connect_timeout();
     let testbed = one_node().await;
     for code in [0, 1] {
         let command = format!("--credentials-command=echo 'Token: s3cret' >&2; exit {code}");
