@@ -155,3 +155,14 @@ async fn sentinels_with_one_id_are_named() {
     }
     assert_locks(url, &[]).await;
 }
+
+/// As with a load balancer's address beside the sentinels' own. The group is healthy, so the ID is no finding.
+#[tokio::test]
+async fn one_sentinel_under_two_addresses_is_no_finding() {
+    let testbed = Testbed::builder().nodes(1).sentinels(3).start().await.unwrap();
+    let port = testbed.sentinels()[0].addr().port();
+    let url =
+        format!("redis-sentinel://127.0.0.1:{port}?sentinelServiceName={SERVICE_NAME}&node=localhost:{port}");
+    let (code, report) = outcome(&[url], &["doctor"]).await;
+    assert!(code == 0 && !report.contains("sentinels_missing"), "{report}");
+}
