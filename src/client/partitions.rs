@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-use crate::lock::holders::Clients;
+use crate::lock::holders::ClientDirectory;
 use crate::lock::inspect::Watches;
 use crate::lock::waiting::LocalQueues;
 use crate::options::{ConfigError, LockOptions, LockSettings};
@@ -22,7 +22,7 @@ pub(super) struct Partition {
     pub(super) cleanup: Cleanup,
     pub(super) queues: LocalQueues,
     pub(super) watches: Watches,
-    pub(super) clients: Clients,
+    pub(super) clients: ClientDirectory,
     /// The settings that the client's defaults have given under the guard window of the first acquire.
     default_settings: OnceLock<(Option<Window>, LockSettings)>,
 }
@@ -34,7 +34,7 @@ impl Partition {
             number,
             queues: LocalQueues::new(prefix, &context, &cleanup),
             watches: Watches::default(),
-            clients: Clients::new(&context),
+            clients: ClientDirectory::new(&context),
             default_settings: OnceLock::new(),
             cleanup,
             context,

@@ -23,7 +23,7 @@ const MAX_CACHED_CLIENTS: usize = 1_000;
 
 /// Finds the client behind an owner token. Clones share one cache.
 #[derive(Clone)]
-pub(crate) struct Clients {
+pub(crate) struct ClientDirectory {
     context: Context,
     cache: Arc<Mutex<HashMap<ClientId, CacheEntry>>>,
 }
@@ -66,9 +66,9 @@ impl CacheEntry {
     }
 }
 
-impl Clients {
-    pub(crate) fn new(context: &Context) -> Clients {
-        Clients {
+impl ClientDirectory {
+    pub(crate) fn new(context: &Context) -> ClientDirectory {
+        ClientDirectory {
             context: context.clone(),
             cache: Arc::default(),
         }

@@ -44,7 +44,7 @@ use tokio::time::Instant;
 
 use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
-use crate::lock::holders::Clients;
+use crate::lock::holders::ClientDirectory;
 use crate::lock::lease::shared::Leases;
 use crate::lock::waiting::{LocalQueues, QueueId, Retry};
 use crate::options::LockSettings;
@@ -67,7 +67,7 @@ pub(crate) struct AcquireCall {
     pub(crate) partition: usize,
     pub(crate) cleanup: Cleanup,
     pub(crate) queues: LocalQueues,
-    pub(crate) clients: Clients,
+    pub(crate) clients: ClientDirectory,
     pub(crate) leases: Arc<Leases>,
     pub(crate) resource: Arc<str>,
     pub(crate) key: Arc<str>,
@@ -101,7 +101,7 @@ impl AcquireCall {
         }
         let retry_at = self
             .retry
-            .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
+            .record_failure(failure.quorum_reachable(), fastrand::u32(..));
         self.retry.has_met_writer |= failure.is_behind_writer();
         match failure.votes.refusal_reason() {
             Some(RefusalReason::TooManyReaders) if self.is_in_reader_backlog() => retry_at,

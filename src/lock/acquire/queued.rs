@@ -79,7 +79,7 @@ impl AcquireCall {
         waiter
             .gauge
             .get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
-        let Some(plan) = ticket.next_attempt(self.retry.deadline.limit()).await else {
+        let Some(plan) = ticket.wait_until_due(self.retry.deadline.limit()).await else {
             // Boxed, so that a waiter's future is small.
             return Box::pin(self.end_wait(ticket)).await;
         };
@@ -150,7 +150,7 @@ impl AcquireCall {
     /// Counts the last attempt, and passes its failure to the other waiters whose time is up.
     pub(super) fn after_last_failure(&mut self, waiter: &WaitState, failure: AttemptFailure) -> Next {
         if failure.kind != FailureKind::Shed {
-            self.retry.next_attempt(failure.quorum_reachable(), 0);
+            self.retry.record_failure(failure.quorum_reachable(), 0);
         }
         match &waiter.ticket {
             Some(ticket) => {

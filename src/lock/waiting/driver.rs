@@ -32,7 +32,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW_NODES_AT_SHUTDOWN: Duration = Duration::from_millis(20);
 
 /// What all queues of a client use.
-pub(super) struct Client {
+pub(super) struct QueueServices {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
     pub(super) inbox: Arc<Inbox>,
@@ -41,7 +41,7 @@ pub(super) struct Client {
     pub(super) contention: Mutex<Contention>,
 }
 
-impl Client {
+impl QueueServices {
     /// Records the round-trip time to a quorum, unless a refusal has done so already. This cannot wait for a release's reply, because the
     /// code that handles the reply must not call the nodes.
     pub(super) fn init_round_trip(&self) {
@@ -85,7 +85,7 @@ impl Drop for Registration {
 
 /// A queue that tasks, subscriptions and the driver share.
 pub(super) struct SharedQueue {
-    pub(super) client: Arc<Client>,
+    pub(super) services: Arc<QueueServices>,
     stage: Mutex<Stage>,
     timer_changed: Notify,
     registration: Registration,
@@ -149,9 +149,9 @@ impl State {
 }
 
 impl SharedQueue {
-    pub(super) fn new(client: Arc<Client>, first: FirstCall, registration: Registration) -> Self {
+    pub(super) fn new(services: Arc<QueueServices>, first: FirstCall, registration: Registration) -> Self {
         SharedQueue {
-            client,
+            services,
             stage: Mutex::new(Stage::FirstCall(first)),
             timer_changed: Notify::new(),
             registration,
@@ -162,13 +162,14 @@ impl SharedQueue {
         &self.registration.id.key
     }
 
-    /// Records a waiter's places in the nodes' queues, for the client's inbox and its estimate of contention. Call this before the state
-    /// machine learns of the refusal, so that the collision is still recognised as new.
-    pub(super) fn was_queued(&self, places: &[Option<QueuePlace>]) {
-        self.client.inbox.keep_open(places);
-        self.client.update_round_trip();
+    /// Subscribes to the client's inbox, and raises the client's estimate of contention, because a waiter has
+    /// got these places in the nodes' queues. Call this before the state machine learns of the refusal, so
+    /// that the collision is still recognised as new.
+    pub(super) fn open_inbox_and_count_collision(&self, places: &[Option<QueuePlace>]) {
+        self.services.inbox.keep_open(places);
+        self.services.update_round_trip();
         let is_new = !self.read(|state| state.queue.has_seen_others());
-        let mut contention = lock(&self.client.contention);
+        let mut contention = lock(&self.services.contention);
         contention.record_collision(is_new);
         if places.iter().flatten().all(|place| place.ahead > 0) {
             contention.waited_behind_others(self.key());
@@ -176,7 +177,7 @@ impl SharedQueue {
     }
 
     pub(super) fn expects_contention(&self) -> bool {
-        lock(&self.client.contention).expects_contention(self.key())
+        lock(&self.services.contention).expects_contention(self.key())
     }
 
     pub(super) fn read<R>(&self, question: impl FnOnce(&State) -> R) -> R {
@@ -252,7 +253,7 @@ impl SharedQueue {
             self.timer_changed.notify_one();
         } else if is_sooner {
             // If the client is closed or its runtime has ended, the driver ends at once, and no other driver is started.
-            let context = &self.client.context;
+            let context = &self.services.context;
             let driver = context
                 .closed
                 .clone()
@@ -263,11 +264,11 @@ impl SharedQueue {
 
     /// Logs that the queue passes over calls, unless the client has done so recently for any lock.
     fn warn_of_overload(&self, patience: Duration, now: Instant) {
-        let context = &self.client.context;
+        let context = &self.services.context;
         if !context.history().mark_overload_warned(now) {
             return;
         }
-        let resource = self.key()[self.client.prefix_len..].to_owned();
+        let resource = self.key()[self.services.prefix_len..].to_owned();
         // The event may come from a destructor, or under a lease's mutex. A subscriber must run in neither place.
         context.runtime.spawn(async move {
             log::warn!(
@@ -294,7 +295,7 @@ impl SharedQueue {
     /// Sends a message to all nodes. A shutdown waits until a quorum has replied, so that an exiting process leaves no entry in the nodes'
     /// queues.
     fn send(self: &Arc<Self>, message: Message) {
-        let Client { context, cleanup, .. } = &*self.client;
+        let QueueServices { context, cleanup, .. } = &*self.services;
         if !can_enter_runtime() {
             let (shared, unfinished) = (
                 self.clone(),
@@ -323,7 +324,7 @@ impl SharedQueue {
                     shared.update(|state, now| state.queue.found_waiters(check_after, now));
                 }
             }
-            let closed = shared.client.context.closed.clone();
+            let closed = shared.services.context.closed.clone();
             drop(shared);
             // Dropping the round cancels the requests that are not sent yet.
             closed.run_until_cancelled(round.settle(|_| false)).await;
@@ -336,7 +337,7 @@ impl SharedQueue {
     /// from its own callback.
     fn subscribe(self: &Arc<Self>) -> Subscription {
         let shared = Arc::downgrade(self);
-        Subscription::open(&self.client.context, self.key().clone(), move |event| {
+        Subscription::open(&self.services.context, self.key().clone(), move |event| {
             let Some(shared) = shared.upgrade() else {
                 return;
             };

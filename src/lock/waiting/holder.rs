@@ -36,7 +36,7 @@ impl LocalQueues {
             return Arc::new(Reader(self.clone(), id.clone()));
         }
         let shared = self.get_or_create(id);
-        shared.client.init_round_trip();
+        shared.services.init_round_trip();
         let winner = Winner {
             owner,
             entry,
@@ -84,7 +84,7 @@ impl LocalWaiters for LocalHolder {
     fn releasing(&self) -> ReleaseEffects {
         let shared = &self.shared;
         let count_release =
-            |has_seen_others| lock(&shared.client.contention).count_release(shared.key(), has_seen_others);
+            |has_seen_others| lock(&shared.services.contention).count_release(shared.key(), has_seen_others);
         shared.note_or_update(
             |first| first.releasing(|| count_release(false), Instant::now()),
             |state, now| {
@@ -122,7 +122,7 @@ impl DeletionListener for LocalHolder {
                 .update(|state, now| state.queue.release_was_heard(now));
         }
         if let Some(WaitersLeft { check_after }) = waiters {
-            lock(&self.shared.client.contention).record_collision(false);
+            lock(&self.shared.services.contention).record_collision(false);
             self.shared
                 .update(|state, now| state.queue.found_waiters(check_after, now));
         }

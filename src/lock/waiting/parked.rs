@@ -48,16 +48,16 @@ impl Parked {
 
     /// Takes the claim back, unless the queue has dropped it. `parked` is the attempt's round, if nodes have parked the acquire.
     pub(crate) fn finish(&self, parked: Option<&Round>) -> Option<Box<Claim>> {
-        let client = &self.0.client;
+        let services = &self.0.services;
         if let Some(round) = parked {
             self.0
-                .was_queued(&Vec::from_iter(round.asked().map(|node| round.place(node))));
+                .open_inbox_and_count_collision(&Vec::from_iter(round.asked().map(|node| round.place(node))));
         }
         self.0.update(|state, _| {
             if !self.has_claim(state) {
                 return None;
             }
-            state.queue.end_parking(parked.is_some(), client.inbox.state());
+            state.queue.end_parking(parked.is_some(), services.inbox.state());
             state.parked.take()
         })
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use slab::Slab;
 use tokio::time::Instant;
 
-use super::driver::{Client, Registration, SharedQueue, Unregister};
+use super::driver::{QueueServices, Registration, SharedQueue, Unregister};
 use super::id::{ById, QueueId};
 use super::inbox::Inbox;
 use super::queue::{FirstCall, Identity};
@@ -21,7 +21,7 @@ use crate::sys::slabs::remove_and_shrink;
 pub(crate) struct LocalQueues(Arc<Registry>);
 
 struct Registry {
-    client: Arc<Client>,
+    services: Arc<QueueServices>,
     index: Mutex<Index>,
 }
 
@@ -41,7 +41,7 @@ impl LocalQueues {
                     registry.handle_inbox(event);
                 }
             });
-            let client = Client {
+            let services = QueueServices {
                 context: context.clone(),
                 cleanup: cleanup.clone(),
                 inbox,
@@ -49,7 +49,7 @@ impl LocalQueues {
                 contention: Mutex::default(),
             };
             Registry {
-                client: Arc::new(client),
+                services: Arc::new(services),
                 index: Mutex::default(),
             }
         }))
@@ -88,21 +88,21 @@ impl LocalQueues {
         }
         Arc::new_cyclic(|shared| {
             *known = shared.clone();
-            let (number, client) = (by_number.insert(shared.clone()), self.0.client.clone());
+            let (number, services) = (by_number.insert(shared.clone()), self.0.services.clone());
             let registration = Registration {
                 registry: self.0.clone(),
                 id: id.clone(),
                 number,
             };
             let identity = Identity {
-                client: client.context.client,
+                client: services.context.client,
                 number: number as u32,
                 kind: id.kind,
                 ttl: id.ttl,
                 request_timeout: id.request_timeout,
             };
-            let first_call = FirstCall::new(identity, client.inbox.state());
-            SharedQueue::new(client, first_call, registration)
+            let first_call = FirstCall::new(identity, services.inbox.state());
+            SharedQueue::new(services, first_call, registration)
         })
     }
 }
@@ -125,7 +125,7 @@ impl Registry {
                     .iter()
                     .filter_map(|(_, shared)| shared.upgrade())
                     .collect();
-                let inbox = &self.client.inbox;
+                let inbox = &self.services.inbox;
                 for shared in all {
                     shared.note_or_update(
                         |first| first.inbox_changed(inbox.state(), inbox.has_all_nodes(), Instant::now()),

@@ -121,7 +121,7 @@ impl Retry {
     /// if waiting ends.
     ///
     /// The last attempt is made at the very end of the time, so no sleep is in vain.
-    pub(crate) fn next_attempt(&mut self, quorum: bool, random: u32) -> Option<Instant> {
+    pub(crate) fn record_failure(&mut self, quorum: bool, random: u32) -> Option<Instant> {
         self.attempts = self.attempts.saturating_add(1);
         self.failures = self.failures.saturating_add(1);
         let now = Instant::now();
@@ -168,7 +168,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_try_is_one_attempt() {
-        assert_eq!(retry(Wait::Try).next_attempt(true, 0), None);
+        assert_eq!(retry(Wait::Try).record_failure(true, 0), None);
     }
 
     #[tokio::test(start_paused = true)]
@@ -176,7 +176,7 @@ mod tests {
         let mut retry = retry(Wait::Within(Duration::from_millis(25)));
         let start = Instant::now();
         let mut moments = Vec::new();
-        while let Some(next) = retry.next_attempt(true, 0) {
+        while let Some(next) = retry.record_failure(true, 0) {
             advance(next - Instant::now()).await;
             moments.push((next - start).as_millis());
         }
@@ -186,10 +186,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn zero_time_is_one_attempt_and_huge_times_do_not_overflow() {
-        assert_eq!(retry(Wait::Within(Duration::ZERO)).next_attempt(true, 0), None);
+        assert_eq!(retry(Wait::Within(Duration::ZERO)).record_failure(true, 0), None);
         assert!(
             retry(Wait::Within(Duration::MAX))
-                .next_attempt(false, u32::MAX)
+                .record_failure(false, u32::MAX)
                 .is_some()
         );
     }
@@ -198,16 +198,16 @@ mod tests {
     async fn forever_waits_for_holder_but_not_outage() {
         let mut retry = retry(Wait::Forever);
         for _ in 0..1_000 {
-            assert!(retry.next_attempt(true, 0).is_some());
+            assert!(retry.record_failure(true, 0).is_some());
             advance(Duration::from_secs(60)).await;
         }
-        assert!(retry.next_attempt(false, 0).is_some());
+        assert!(retry.record_failure(false, 0).is_some());
         advance(Duration::from_secs(29)).await;
-        assert!(retry.next_attempt(false, 0).is_some());
+        assert!(retry.record_failure(false, 0).is_some());
         // A quorum has answered in between, so the time counts anew.
-        assert!(retry.next_attempt(true, 0).is_some());
-        assert!(retry.next_attempt(false, 0).is_some());
+        assert!(retry.record_failure(true, 0).is_some());
+        assert!(retry.record_failure(false, 0).is_some());
         advance(Duration::from_secs(30)).await;
-        assert_eq!(retry.next_attempt(false, 0), None);
+        assert_eq!(retry.record_failure(false, 0), None);
     }
 }

@@ -95,18 +95,18 @@ impl LocalQueues {
 
 /// Returns the arrival for the acquire's entry, in microseconds of the nodes' time.
 fn arrival(shared: &SharedQueue, retry: &Retry, now: Instant) -> u64 {
-    let time = shared.client.context.nodes().time_at(now).get();
+    let time = shared.services.context.nodes().time_at(now).get();
     let began = time.saturating_sub((now - retry.deadline.started()).as_micros() as u64);
     Entry::arrival(began, retry.head_start)
 }
 
 impl Ticket {
     /// Waits until this task may ask the nodes. Returns `None` at `end`. Cancel safe.
-    pub(crate) async fn next_attempt(&self, end: Option<Instant>) -> Option<AttemptPlan> {
+    pub(crate) async fn wait_until_due(&self, end: Option<Instant>) -> Option<AttemptPlan> {
         loop {
             // The queue's timer runs on the client's runtime. For a caller from elsewhere, nothing may be driving that runtime (T6).
             let check =
-                (!self.shared.client.context.runtime.is_current()).then(|| Instant::now() + CHECK_INTERVAL);
+                (!self.shared.services.context.runtime.is_current()).then(|| Instant::now() + CHECK_INTERVAL);
             let until = end.into_iter().chain(check).min();
             let plan = self.attempt_before(until).await;
             if plan.is_some() || until == end {
@@ -116,7 +116,7 @@ impl Ticket {
     }
 
     async fn attempt_before(&self, end: Option<Instant>) -> Option<AttemptPlan> {
-        let mut time_limit = pin!(end.map(|end| sleep_until(&self.shared.client.context.runtime, end)));
+        let mut time_limit = pin!(end.map(|end| sleep_until(&self.shared.services.context.runtime, end)));
         poll_fn(|cx| {
             let plan = self.shared.update(|state, now| {
                 if end.is_some_and(|end| end <= now) {
@@ -141,9 +141,9 @@ impl Ticket {
 
     /// Records a failed attempt of a task that goes on waiting.
     pub(crate) fn refused(&self, failure: &AttemptFailure, refusal: &RefusedAttempt, retry: &Retry) {
-        let (delays, inbox) = (retry.delays(fastrand::u32(..)), &self.shared.client.inbox);
+        let (delays, inbox) = (retry.delays(fastrand::u32(..)), &self.shared.services.inbox);
         if failure.places.iter().any(Option::is_some) {
-            self.shared.was_queued(&failure.places);
+            self.shared.open_inbox_and_count_collision(&failure.places);
         }
         self.shared.update(|state, now| {
             state.queue.set_inbox(inbox.state());
@@ -252,7 +252,7 @@ impl Ticket {
                 Poll::Pending
             })
         });
-        timeout(&self.shared.client.context.runtime, limit, outcome)
+        timeout(&self.shared.services.context.runtime, limit, outcome)
             .await
             .flatten()
     }

@@ -22,7 +22,8 @@ pub(super) enum HeadState {
 }
 
 impl LocalQueue {
-    pub(super) fn next_attempt(&self, now: Instant) -> Option<Instant> {
+    /// Returns when the head may ask the nodes. `None` while it is asking, or if nothing is planned.
+    pub(super) fn attempt_due_at(&self, now: Instant) -> Option<Instant> {
         if matches!(self.head, HeadState::Asking(..)) {
             return None;
         }
@@ -53,7 +54,7 @@ impl LocalQueue {
         let due = self
             .waiters
             .head()
-            .filter(|_| self.next_attempt(now).is_some_and(|at| at <= now));
+            .filter(|_| self.attempt_due_at(now).is_some_and(|at| at <= now));
         self.head = match (self.head, due) {
             (HeadState::Asleep, Some(_)) => HeadState::Woken(now),
             (HeadState::Woken(_), None) => HeadState::Asleep,

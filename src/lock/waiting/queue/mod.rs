@@ -191,14 +191,14 @@ impl LocalQueue {
         now: Instant,
     ) -> Option<AttemptPlan> {
         match self.waiters.role(position) {
-            Some(Role::Admitted(arrival)) => {
+            Some(Role::FollowsReader(arrival)) => {
                 self.waiters.set_role(position, Role::BesideHead);
                 return Some(self.attempt_without_entry(arrival));
             }
             Some(Role::Absent) => self.waiters.set_role(position, Role::InLine),
             _ => {}
         }
-        if self.waiters.head() != Some(position) || self.next_attempt(now).is_none_or(|at| at > now) {
+        if self.waiters.head() != Some(position) || self.attempt_due_at(now).is_none_or(|at| at > now) {
             self.waiters.set_waker(position, waker);
             return None;
         }
@@ -350,7 +350,7 @@ impl LocalQueue {
             self.outsiders.stop_waiting(now);
             if is_served && self.id.kind == Kind::Reader {
                 self.waiters
-                    .wake_line(self.readers.followers(), Role::Admitted(position.arrival));
+                    .wake_line(self.readers.followers(), Role::FollowsReader(position.arrival));
             }
         }
         // Not left to the timer, because the process may be about to exit.
@@ -455,7 +455,7 @@ impl LocalQueue {
     pub(super) fn next_timeout(&self, now: Instant) -> Option<Instant> {
         let head_timeout = match self.head {
             HeadState::Asleep if self.is_entry_outdated() => Some(now),
-            HeadState::Asleep => self.waiters.head().and_then(|_| self.next_attempt(now)),
+            HeadState::Asleep => self.waiters.head().and_then(|_| self.attempt_due_at(now)),
             HeadState::Woken(_) | HeadState::Asking(..) => self.head_is_overdue_at(),
         };
         [

@@ -63,8 +63,8 @@ pub(super) enum Role {
     InLine,
     /// The task is skipped until it is polled again.
     Absent,
-    /// A reader that may follow the admitted reader with this arrival (B8).
-    Admitted(u64),
+    /// A reader that may ask at once, because the reader with this arrival has got the lock (B8).
+    FollowsReader(u64),
     /// The task's attempt is in flight, and the others do not wait for it.
     BesideHead,
     /// As `BesideHead`, for a head that was skipped. Its attempt has an entry.

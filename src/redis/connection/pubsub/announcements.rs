@@ -58,14 +58,14 @@ impl Announcements {
         pipeline: Arc<Pipeline>,
         shared: Subscribers,
     ) -> (Announcements, impl Future<Output = ()>) {
-        let (orders, inbox) = mpsc::unbounded_channel();
+        let (sender, orders) = mpsc::unbounded_channel();
         let announcements = Announcements {
-            orders,
+            orders: sender,
             next: AtomicU64::new(0),
         };
         (
             announcements,
-            run_subscriptions(endpoint, pipeline, shared, inbox),
+            run_subscriptions(endpoint, pipeline, shared, orders),
         )
     }
 
@@ -105,7 +105,7 @@ async fn run_subscriptions(
     endpoint: Arc<Endpoint>,
     pipeline: Arc<Pipeline>,
     shared: Subscribers,
-    mut inbox: mpsc::UnboundedReceiver<Order>,
+    mut orders: mpsc::UnboundedReceiver<Order>,
 ) {
     let mut listeners = Listeners::default();
     let mut failures = 0;
@@ -113,14 +113,14 @@ async fn run_subscriptions(
     let mut has_warned = false;
     loop {
         while listeners.is_empty() {
-            match inbox.recv().await {
+            match orders.recv().await {
                 Some(order) => drop(listeners.apply(order)),
                 None => return,
             }
         }
         let since = Instant::now();
         let fault = match Session::open(&endpoint, &pipeline, &shared).await {
-            Ok(session) => session.run(&endpoint, &shared, &mut listeners, &mut inbox).await,
+            Ok(session) => session.run(&endpoint, &shared, &mut listeners, &mut orders).await,
             Err(fault) => Some(fault),
         };
         let was_subscribed = listeners.has_subscription();
@@ -154,7 +154,7 @@ async fn run_subscriptions(
         loop {
             sleep(reconnect_delay(failures)).await;
             // Listeners may have left during the delay, which can make the reconnect unnecessary.
-            while let Ok(order) = inbox.try_recv() {
+            while let Ok(order) = orders.try_recv() {
                 listeners.apply(order);
             }
             // Leases depend on the connection for locks, so a busy server gets to serve that first.
@@ -255,7 +255,7 @@ impl Session {
         endpoint: &Endpoint,
         shared: &Subscribers,
         listeners: &mut Listeners,
-        inbox: &mut mpsc::UnboundedReceiver<Order>,
+        orders: &mut mpsc::UnboundedReceiver<Order>,
     ) -> Option<Fault> {
         let mut predecessor = None;
         loop {
@@ -277,7 +277,7 @@ impl Session {
             self = tokio::select! {
                 biased;
                 session = successor => session,
-                fault = self.serve(predecessor.take(), &endpoint.addresses, listeners, inbox) => {
+                fault = self.serve(predecessor.take(), &endpoint.addresses, listeners, orders) => {
                     // Close the shared connection: other slots could otherwise receive replies that were meant for this slot.
                     return fault.inspect(|fault| subscriber.close(fault.clone()));
                 }
@@ -300,7 +300,7 @@ impl Session {
         predecessor: Option<Arc<Subscriber>>,
         addresses: &Addresses,
         listeners: &mut Listeners,
-        inbox: &mut mpsc::UnboundedReceiver<Order>,
+        orders: &mut mpsc::UnboundedReceiver<Order>,
     ) -> Option<Fault> {
         let mut confirmations = FuturesUnordered::new();
         let confirmation = self.subscribe(listeners.subscriptions()).await;
@@ -324,8 +324,8 @@ impl Session {
                     Ok(()) => channels.iter().for_each(|name| listeners.mark_subscribed(name)),
                     Err(fault) => return Some(fault),
                 },
-                order = inbox.recv() => {
-                    let queued = iter::from_fn(|| inbox.try_recv().ok());
+                order = orders.recv() => {
+                    let queued = iter::from_fn(|| orders.try_recv().ok());
                     let (to_unsubscribe, to_subscribe) = listeners.apply_all(iter::once(order?).chain(queued));
                     self.unsubscribe(&to_unsubscribe).await;
                     if !to_subscribe.is_empty() {
