@@ -4,7 +4,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::owner::OwnerToken;
 use super::queue::WakeUp;
@@ -76,8 +75,6 @@ pub struct Turn {
 pub struct WaitNotice {
     /// The process.
     pub from: Sender,
-    /// When it is this process's turn, other processes hold back for this long.
-    pub slot: Duration,
 }
 
 /// The process that sent a pub/sub message, and its count of such messages for this lock.
@@ -92,9 +89,6 @@ pub struct Sender {
 /// Identifies a process among the waiters for one lock. It is random, and is not a proof of ownership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaiterId(pub u64);
-
-/// The longest time for which other processes hold back for the process whose turn is next.
-pub(crate) const LONGEST_SLOT: Duration = Duration::from_millis(500);
 
 /// A pub/sub message about a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,23 +2,26 @@
 //! `docs/design/encodings.md` has the format.
 
 use std::fmt::Write;
-use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
 
 use super::{names, queue};
 use crate::node::{
-    Announcement, LONGEST_SLOT, Listener, OwnerToken, ReleaseKind, ReleaseNotice, Sender, Turn, WaitNotice,
-    WaiterId,
+    Announcement, Listener, OwnerToken, ReleaseKind, ReleaseNotice, Sender, Turn, WaitNotice, WaiterId,
 };
+
+/// The announcement of a wait ends in a number without meaning. Clients ignore a message that lacks it, or
+/// whose number is above the maximum.
+const WAIT_PADDING: &str = "000";
+const MAX_WAIT_PADDING: u64 = 500;
 
 pub(super) fn write(announcement: Announcement, to: &mut BytesMut) {
     match announcement {
         Announcement::Release(owner, notice) => write_release(&owner.text(), notice, to),
-        Announcement::Wait(WaitNotice { from, slot }) => {
+        Announcement::Wait(WaitNotice { from }) => {
             to.put_u8(names::ANNOUNCE_WAIT);
             sender(from, to);
-            let _ = write!(to, "{:03}", slot.min(LONGEST_SLOT).as_millis());
+            to.extend_from_slice(WAIT_PADDING.as_bytes());
         }
         Announcement::Term => to.put_u8(names::ANNOUNCE_TERM),
     }
@@ -70,10 +73,10 @@ pub(crate) fn announced(text: &str) -> Option<Announcement> {
         names::ANNOUNCE_ABANDONED => ReleaseKind::Abandoned,
         names::ANNOUNCE_TERM => return rest.is_empty().then_some(Announcement::Term),
         names::ANNOUNCE_WAIT => {
-            let (from, slot) = (read_sender(&mut rest)?, read_slot(&mut rest)?);
-            return rest
-                .is_empty()
-                .then_some(Announcement::Wait(WaitNotice { from, slot }));
+            let from = read_sender(&mut rest)?;
+            let padding = number(field(&mut rest, WAIT_PADDING.len())?, 10)?;
+            let is_valid = padding <= MAX_WAIT_PADDING && rest.is_empty();
+            return is_valid.then_some(Announcement::Wait(WaitNotice { from }));
         }
         _ => return None,
     };
@@ -101,11 +104,6 @@ fn read_sender(rest: &mut &str) -> Option<Sender> {
     let id = WaiterId(number(field(rest, 16)?, 16)?);
     let count = u32::try_from(number(field(rest, 8)?, 16)?).ok()?;
     Some(Sender { id, count })
-}
-
-fn read_slot(rest: &mut &str) -> Option<Duration> {
-    let slot = Duration::from_millis(number(field(rest, 3)?, 10)?);
-    (slot <= LONGEST_SLOT).then_some(slot)
 }
 
 /// Parses a number strictly: no sign, and no upper-case digits.

@@ -306,7 +306,7 @@ impl LocalQueue {
             // (W5).
             self.check_at = None;
         }
-        let notice = self.outsiders.refused(refusal, self.turn(), now);
+        let notice = self.outsiders.refused(refusal, now);
         self.messages.extend(notice.map(Message::Wait));
         match refusal.cause {
             Cause::Fault => self.store(None),

@@ -76,12 +76,7 @@ impl Outsiders {
     }
 
     /// Returns the announcement that this client waits, if the holder needs one.
-    pub(super) fn refused(
-        &mut self,
-        refusal: &RefusedAttempt,
-        slot: Duration,
-        now: Instant,
-    ) -> Option<WaitNotice> {
+    pub(super) fn refused(&mut self, refusal: &RefusedAttempt, now: Instant) -> Option<WaitNotice> {
         self.listener.take_if(|_| !refusal.is_in_front());
         self.listens_at =
             (refusal.is_in_front() && refusal.cause == Cause::Holder).then(|| now + LISTEN_AFTER);
@@ -91,7 +86,7 @@ impl Outsiders {
         let listener = self.listener.get_or_insert_with(|| Listener::new(now));
         listener.until = now + LINGER;
         let from = listener.next_sender();
-        listener.has_quorum.then_some(WaitNotice { from, slot })
+        listener.has_quorum.then_some(WaitNotice { from })
     }
 
     /// Records an event. If it is a reason to ask the nodes again, returns its owner token, and the kind of release that it counts as.

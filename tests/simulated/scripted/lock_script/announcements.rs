@@ -35,8 +35,8 @@ fn all() -> Vec<(Announcement, String)> {
             all.push((Announcement::Release(owner(1), notice), published(&mut script)));
         }
     }
-    for (from, slot) in [(sender(0, 0), ms(0)), (sender(u64::MAX, u32::MAX), ms(500))] {
-        let notice = WaitNotice { from, slot };
+    for from in [sender(0, 0), sender(u64::MAX, u32::MAX)] {
+        let notice = WaitNotice { from };
         let mut script = Script::held("5");
         assert_eq!(
             script.ask(Action::Announce(Announcement::Wait(notice))),
@@ -64,7 +64,7 @@ fn announcements_keep_their_format() {
         format!("g{token}"),
         format!("g{token}{signature}"),
         format!("w{}000", "0".repeat(24)),
-        format!("w{}500", "f".repeat(24)),
+        format!("w{}000", "f".repeat(24)),
     ];
     assert_eq!(Vec::from_iter(all().into_iter().map(|(_, text)| text)), expected);
 }
@@ -94,7 +94,7 @@ fn unknown_announcements_are_ignored() {
             assert_eq!(lock_script::announced(&text), None, "{text}");
         }
     }
-    let wait = |slot: &str| lock_script::announced(&format!("w{:024}{slot}", 1)).is_some();
+    let wait = |padding: &str| lock_script::announced(&format!("w{:024}{padding}", 1)).is_some();
     assert!(wait("500") && !wait("501") && !wait("1e2"));
 }
 
