@@ -8,17 +8,9 @@ route:
     - matchers: [severity = page]
       receiver: pages
       repeat_interval: 4h
-    # Both alerts of a job are in one group, so they share a ticket, whichever fires first.
-    - matchers: ['alertname =~ "QuorlockJobFailed|QuorlockJobOverdue"']
+    # Without `resource`, two broken jobs would share a ticket.
+    - matchers: [alertname = QuorlockJobBroken]
       group_by: [job, namespace, resource]
-      # If a job fails and becomes overdue at once, QuorlockJobFailed fires ten minutes after the other alert.
-      group_wait: 12m
-
-# The failure is the reason why the job is overdue.
-inhibit_rules:
-  - source_matchers: [alertname = QuorlockJobFailed]
-    target_matchers: [alertname = QuorlockJobOverdue]
-    equal: [job, namespace, resource]
 
 receivers:
   - name: pages

@@ -178,39 +178,27 @@ groups:
         annotations:
           summary: "`quorlock exporter` cannot check the nodes: the alert about unfit nodes is off"
           runbook: "The exporter's page says why, under Findings. So does `quorlock doctor` from its host."
-      # Both alerts for jobs drop the exporter's address and outlast a short gap, so that a ticket stays open while the exporter moves
-      # or the nodes restart. They compare before they group, so that a healthy job of the same name hides nothing.
-      # alertmanager.yml lets the first alert inhibit the second. An `unless` in the rule would leave a job without any alert
-      # while it runs again.
-      - alert: QuorlockJobFailed
-        expr: max by (job, namespace, resource) (quorlock_exporter_job_failed == 1)
+      # One rule covers both causes, so that an overdue job keeps its ticket while it runs and fails again. A job that has never
+      # succeeded counts from its first start.
+      # The rule drops the exporter's address and outlasts a short gap, so that a ticket stays open while the exporter moves or the
+      # nodes restart. It compares before it groups, so that a healthy job of the same name hides nothing.
+      - alert: QuorlockJobBroken
+        expr: >-
+          group by (job, namespace, resource) (
+            quorlock_exporter_job_failed == 1
+            or time() - (quorlock_exporter_job_last_success_timestamp_seconds or quorlock_exporter_job_first_start_timestamp_seconds)
+              > quorlock_exporter_job_overdue_after_seconds
+          )
         for: 15m
         keep_firing_for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "the last run of the job {{ $labels.resource }} has failed"
+          summary: "the job {{ $labels.resource }} has failed or is overdue"
           runbook: >-
-            `quorlock show NAME` names the host, whose log has the job's output. If the work is safe to repeat, run the job's own
-            line, with its --once-per: that success ends this alert. In a later period, the rerun uses that period up, so free it
-            with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
-            If the job is retired, run `quorlock jobs --forget NAME`.
-      # A job that has never succeeded counts from its first start. Without the series of its tolerance, it gets two periods.
-      - alert: QuorlockJobOverdue
-        expr: >-
-          max by (job, namespace, resource) (
-            time() - (quorlock_exporter_job_last_success_timestamp_seconds or quorlock_exporter_job_first_start_timestamp_seconds)
-            > (quorlock_exporter_job_overdue_after_seconds or 2 * quorlock_exporter_job_period_seconds)
-          )
-        for: 5m
-        keep_firing_for: 5m
-        labels: {severity: ticket}
-        annotations:
-          summary: "the job {{ $labels.resource }} has had no success for {{ $value | humanizeDuration }}"
-          runbook: >-
-            `quorlock show NAME` says what became of its last run. If the work is safe to repeat, run the job's own line, with its
-            --once-per: that success ends this alert. If the current period's own run is still to come, free that period afterwards
-            with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
-            Give a job with pauses --overdue-after. If the job is retired, run
+            `quorlock show NAME` says what became of the last run, and names the host, whose log has the job's output. If the
+            work is safe to repeat, run the job's own line, with its --once-per: that success ends this alert. If the current
+            period's own run is still to come, free that period afterwards with `quorlock break --mark PERIOD NAME`. If no
+            attempt is left, raise --attempts. Give a job with pauses --overdue-after. If the job is retired, run
             `quorlock jobs --forget NAME`.
       # Without a quorum, QuorlockNobodyGetsLocks fires instead.
       - alert: QuorlockJobsNotSeen

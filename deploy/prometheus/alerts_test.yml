@@ -416,23 +416,23 @@ tests:
       - series: 'quorlock_exporter_job_overdue_after_seconds{resource="healthy"}'
         values: 7200x260
     alert_rule_test:
-      - {eval_time: 2h, alertname: QuorlockJobOverdue}
+      - {eval_time: 134m, alertname: QuorlockJobBroken}
       - eval_time: 3h
-        alertname: QuorlockJobOverdue
+        alertname: QuorlockJobBroken
         exp_alerts:
           - exp_labels: {resource: failing, severity: ticket}
             exp_annotations:
-              summary: "the job failing has had no success for 3h 0m 0s"
-              runbook: >-
-                `quorlock show NAME` says what became of its last run. If the work is safe to repeat, run the job's own line, with its
-                --once-per: that success ends this alert. If the current period's own run is still to come, free that period afterwards
-                with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
-                Give a job with pauses --overdue-after. If the job is retired, run
+              summary: "the job failing has failed or is overdue"
+              runbook: &broken_job >-
+                `quorlock show NAME` says what became of the last run, and names the host, whose log has the job's output. If the
+                work is safe to repeat, run the job's own line, with its --once-per: that success ends this alert. If the current
+                period's own run is still to come, free that period afterwards with `quorlock break --mark PERIOD NAME`. If no
+                attempt is left, raise --attempts. Give a job with pauses --overdue-after. If the job is retired, run
                 `quorlock jobs --forget NAME`.
-      - {eval_time: 250m, alertname: QuorlockJobOverdue}
+      - {eval_time: 250m, alertname: QuorlockJobBroken}
     promql_expr_test:
-      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
-        eval_time: 190m
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobBroken",alertstate="firing"})
+        eval_time: 200m
         exp_samples:
           - {labels: '{resource="failing"}', value: 1}
           - {labels: '{resource="stopped"}', value: 1}
@@ -449,18 +449,18 @@ tests:
       - series: 'quorlock_exporter_job_overdue_after_seconds{resource="pausing"}'
         values: 14400x260
     promql_expr_test:
-      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
-        eval_time: 70m
-      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
-        eval_time: 80m
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobBroken",alertstate="firing"})
+        eval_time: 84m
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobBroken",alertstate="firing"})
+        eval_time: 86m
         exp_samples:
           - {labels: '{resource="strict"}', value: 1}
-      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
-        eval_time: 4h
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobBroken",alertstate="firing"})
+        eval_time: 254m
         exp_samples:
           - {labels: '{resource="strict"}', value: 1}
-      - expr: count by (resource) (ALERTS{alertname="QuorlockJobOverdue",alertstate="firing"})
-        eval_time: 250m
+      - expr: count by (resource) (ALERTS{alertname="QuorlockJobBroken",alertstate="firing"})
+        eval_time: 256m
         exp_samples:
           - {labels: '{resource="pausing"}', value: 1}
           - {labels: '{resource="strict"}', value: 1}
@@ -473,22 +473,18 @@ tests:
       - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-a",resource="retried"}'
         values: 0x9 1x12 0x57
     alert_rule_test:
-      - {eval_time: 24m, alertname: QuorlockJobFailed}
+      - {eval_time: 24m, alertname: QuorlockJobBroken}
       - eval_time: 26m
-        alertname: QuorlockJobFailed
+        alertname: QuorlockJobBroken
         exp_alerts:
           - exp_labels: {job: exporter, resource: report, severity: ticket}
             exp_annotations:
-              summary: "the last run of the job report has failed"
-              runbook: >-
-                `quorlock show NAME` names the host, whose log has the job's output. If the work is safe to repeat, run the job's own
-                line, with its --once-per: that success ends this alert. In a later period, the rerun uses that period up, so free it
-                with `quorlock break --mark PERIOD NAME`. If no attempt is left, raise --attempts.
-                If the job is retired, run `quorlock jobs --forget NAME`.
-      - {eval_time: 67m, alertname: QuorlockJobFailed}
+              summary: "the job report has failed or is overdue"
+              runbook: *broken_job
+      - {eval_time: 67m, alertname: QuorlockJobBroken}
 
   - interval: 1m
-    name: a job keeps its two tickets while the exporter moves and the nodes restart, beside a healthy job of its name
+    name: a job keeps its ticket while the exporter moves and the nodes restart, beside a healthy job of its name
     input_series:
       # The exporter moves after 30 minutes, and reads no jobs in minutes 50 to 52.
       - series: 'quorlock_exporter_job_failed{job="exporter",instance="pod-a",resource="report"}'
@@ -511,12 +507,11 @@ tests:
       - series: 'quorlock_exporter_job_overdue_after_seconds{job="exporter",instance="pod-c",resource="report"}'
         values: 172800x80
     promql_expr_test:
-      # Each alert has fired at all evaluations of the last hour.
+      # The alert has fired at all evaluations of the last hour.
       - expr: count_over_time(ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"}[59m50s])
         eval_time: 80m
         exp_samples:
-          - {labels: '{alertname="QuorlockJobFailed",alertstate="firing",job="exporter",resource="report",severity="ticket"}', value: 240}
-          - {labels: '{alertname="QuorlockJobOverdue",alertstate="firing",job="exporter",resource="report",severity="ticket"}', value: 240}
+          - {labels: '{alertname="QuorlockJobBroken",alertstate="firing",job="exporter",resource="report",severity="ticket"}', value: 240}
 
   - interval: 1m
     name: jobs of one name in two namespaces have their own alerts
@@ -537,29 +532,45 @@ tests:
       - expr: count by (alertname, namespace) (ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"})
         eval_time: 20m
         exp_samples:
-          - {labels: '{alertname="QuorlockJobFailed",namespace="staging"}', value: 1}
-          - {labels: '{alertname="QuorlockJobFailed",namespace="production"}', value: 1}
-          - {labels: '{alertname="QuorlockJobOverdue",namespace="staging"}', value: 1}
-          - {labels: '{alertname="QuorlockJobOverdue",namespace="production"}', value: 1}
+          - {labels: '{alertname="QuorlockJobBroken",namespace="staging"}', value: 1}
+          - {labels: '{alertname="QuorlockJobBroken",namespace="production"}', value: 1}
 
   - interval: 1m
-    name: an overdue job that fails nightly after 30 minutes has an alert at all times
+    name: an overdue job that fails nightly after 30 minutes has an alert at all times, until it succeeds
     input_series:
       # The job runs in minutes 40 to 69, and 110 to 139. The days between the runs are cut short, because nothing changes in them.
+      # A third run begins in minute 171, and succeeds in minute 200.
       - series: 'quorlock_exporter_job_failed{resource="report"}'
-        values: 1x39 0x29 1x39 0x29 1x30
+        values: 1x39 0x29 1x39 0x29 1x30 0x40
       - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="report"}'
-        values: -200000x170
+        values: -200000x199 12000x11
       - series: 'quorlock_exporter_job_overdue_after_seconds{resource="report"}'
-        values: 97200x170
+        values: 97200x211
+    alert_rule_test:
+      - {eval_time: 206m, alertname: QuorlockJobBroken}
     promql_expr_test:
-      - expr: count by (alertname) (ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"})
-        eval_time: 60m
+      # The alert has fired at all evaluations from minute 16 to the success.
+      - expr: count_over_time(ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"}[183m50s])
+        eval_time: 200m
         exp_samples:
-          - {labels: '{alertname="QuorlockJobOverdue"}', value: 1}
-      # After the first ten minutes, no evaluation has left the job without an alert.
-      - expr: count_over_time(absent(ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"})[160m:15s])
-        eval_time: 170m
+          - {labels: '{alertname="QuorlockJobBroken",alertstate="firing",resource="report",severity="ticket"}', value: 736}
+
+  - interval: 1m
+    name: an hourly job that hangs for 15 minutes in each run keeps one alert once it is overdue
+    input_series:
+      # The job succeeds in minute 0. Its later runs begin on the hour.
+      - series: 'quorlock_exporter_job_failed{resource="import"}'
+        values: 0x74 1x44 0x14 1x44 0x14 1x45
+      - series: 'quorlock_exporter_job_last_success_timestamp_seconds{resource="import"}'
+        values: 0x240
+      - series: 'quorlock_exporter_job_overdue_after_seconds{resource="import"}'
+        values: 7200x240
+    promql_expr_test:
+      # The alert has fired at all evaluations since minute 91, which is 16 minutes after the first failure.
+      - expr: count_over_time(ALERTS{alertname=~"QuorlockJob.*",alertstate="firing"}[148m50s])
+        eval_time: 240m
+        exp_samples:
+          - {labels: '{alertname="QuorlockJobBroken",alertstate="firing",resource="import",severity="ticket"}', value: 596}
 
   - interval: 1m
     name: an exporter that cannot list the jobs gets a ticket, unless locks are down, too, or the gap is short

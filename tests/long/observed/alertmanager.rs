@@ -26,7 +26,7 @@ pub(super) struct Alertmanager {
 }
 
 impl Alertmanager {
-    /// Starts a server that waits ten seconds for the alerts of a job.
+    /// Starts a server that waits ten seconds for the alerts of a group.
     pub(super) async fn start() -> Alertmanager {
         let receiver = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = replaced(
@@ -34,7 +34,7 @@ impl Alertmanager {
             "127.0.0.1:5001",
             &receiver.local_addr().unwrap().to_string(),
         );
-        let config = replaced(&config, "group_wait: 12m", "group_wait: 10s");
+        let config = replaced(&config, "\nroute:\n", "\nroute:\n  group_wait: 10s\n");
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("alertmanager.yml"), config).unwrap();
         let notifications = Arc::<Mutex<Vec<Value>>>::default();

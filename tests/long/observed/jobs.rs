@@ -8,7 +8,7 @@ use super::prometheus::Prometheus;
 use super::tool::{Exporter, quorlock, run_job, run_named_job};
 use super::{free_address, shorten_guard_window};
 
-const ALERT: &str = "QuorlockJobFailed";
+const ALERT: &str = "QuorlockJobBroken";
 const GAUGE: &str = "quorlock_exporter_job_failed";
 
 pub(super) async fn a_failed_jobs_ticket_outlasts_restarts_until_a_success() {
@@ -48,7 +48,8 @@ pub(super) async fn each_broken_job_sends_one_notification() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = testbed.urls();
     let (staging, production) = urls.split_at(1);
-    // All three jobs are overdue after two seconds. The failure of the first must hide neither of the others.
+    // All three jobs are overdue after two seconds. The first has also failed, which must not give it a
+    // second ticket.
     for (urls, name, code) in [
         (staging, "report", 1),
         (staging, "backup", 0),
@@ -71,16 +72,16 @@ pub(super) async fn each_broken_job_sends_one_notification() {
     ];
     let prometheus = Prometheus::for_namespaces(&namespaces, alertmanager.address).await;
     let firing = "count(ALERTS{alertname=~\"QuorlockJob.*\",alertstate=\"firing\"})";
-    eventually("four alerts fire, and three are sent", async || {
-        prometheus.value(firing).await == Some(4.0) && alertmanager.notifications_about_jobs().len() >= 3
+    eventually("three alerts fire, and are sent", async || {
+        prometheus.value(firing).await == Some(3.0) && alertmanager.notifications_about_jobs().len() >= 3
     })
     .await;
     assert_eq!(
         alertmanager.notifications_about_jobs(),
         [
-            "tickets production report QuorlockJobOverdue",
-            "tickets staging backup QuorlockJobOverdue",
-            "tickets staging report QuorlockJobFailed",
+            "tickets production report QuorlockJobBroken",
+            "tickets staging backup QuorlockJobBroken",
+            "tickets staging report QuorlockJobBroken",
         ]
     );
 }
