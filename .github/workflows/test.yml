@@ -34,9 +34,13 @@ jobs:
       # The targets fetch their servers and tools with it.
       - uses: mamba-org/setup-micromamba@v3
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
-      # conda-forge has no luacheck.
+      # The recipe for Node.js is tested with this version.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      # conda-forge has neither luacheck nor amtool.
       - if: contains(matrix.targets, 'lint')
-        run: sudo apt-get update && sudo apt-get install --yes lua-check
+        run: sudo scripts/setup linters
       - run: make ${{ matrix.targets }}
 
   oldest-rust:
@@ -47,7 +51,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal
-      - run: scripts/portability oldest
+      - run: scripts/release/portability oldest
 
   library:
     runs-on: ${{ matrix.os }}

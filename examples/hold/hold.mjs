@@ -1,4 +1,4 @@
-// A lock for a Node service, through `quorlock hold`. docs/reference/tool/recipes.md shows its use.
+// A lock for a Node service, through `quorlock hold`. Needs Node.js 26. docs/reference/tool/recipes.md shows its use.
 
 import { spawn } from "node:child_process";
 import { createInterface } from "node:readline";

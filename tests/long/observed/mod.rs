@@ -20,7 +20,7 @@ use std::time::Duration;
 use common::program::program;
 use common::{PATIENCE, eventually, http};
 use libtest_mimic::Trial;
-use prometheus::{Prometheus, promtool, promtool_on};
+use prometheus::{Prometheus, promtool};
 use quorlock::Redlock;
 use quorlock::testbed::{Data, Testbed};
 use rustix::process::{Signal, set_parent_process_death_signal};
@@ -41,7 +41,12 @@ pub(crate) fn child() -> Option<ExitCode> {
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        crate::test("observed::the_rules_are_right", async || the_rules_are_right()),
+        crate::test(
+            "observed::the_rule_tests_have_a_query_of_the_dashboard",
+            async || {
+                the_rule_tests_have_a_query_of_the_dashboard();
+            },
+        ),
         crate::test(
             "observed::panels_have_data_and_alerts_fire_and_end",
             panels_have_data_and_alerts_fire_and_end,
@@ -57,10 +62,8 @@ pub(crate) fn trials() -> Vec<Trial> {
     ]
 }
 
-fn the_rules_are_right() {
-    promtool(&["check", "config", "deploy/prometheus/prometheus.yml"]);
-    promtool(&["check", "rules", "deploy/prometheus/alerts.yml"]);
-    promtool(&["test", "rules", "deploy/prometheus/alerts_test.yml"]);
+/// `make check` runs the rule tests.
+fn the_rule_tests_have_a_query_of_the_dashboard() {
     let tests = include_str!("../../../deploy/prometheus/alerts_test.yml");
     let mut tested = tests
         .lines()
@@ -88,7 +91,7 @@ async fn panels_have_data_and_alerts_fire_and_end() {
     for address in services_at.iter().chain([&exporter.address]) {
         let (status, metrics) = http::ask(&address.to_string(), "GET", "/metrics").await.unwrap();
         assert_eq!(status, 200, "{metrics}");
-        promtool_on(&["check", "metrics"], &metrics);
+        promtool(&["check", "metrics"], &metrics);
     }
     for address in &services_at {
         let (_, metrics) = http::ask(&address.to_string(), "GET", "/metrics").await.unwrap();

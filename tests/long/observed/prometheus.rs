@@ -180,17 +180,12 @@ pub(super) fn replaced(text: &str, from: &str, to: &str) -> String {
     text.replace(from, to)
 }
 
-/// Runs promtool in the project's folder. Panics if it finds something.
-pub(crate) fn promtool(arguments: &[&str]) {
-    promtool_on(arguments, "");
-}
-
-/// As `promtool`, with an input.
-pub(crate) fn promtool_on(arguments: &[&str], input: &str) {
+/// Runs promtool on an input. Panics if it finds something.
+pub(crate) fn promtool(arguments: &[&str], input: &str) {
     use std::io::Write as _;
     let mut command = std::process::Command::new("promtool");
-    command.args(arguments).current_dir(common::root());
     command
+        .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());

@@ -3,8 +3,7 @@
 //! has its own process.
 //!
 //! `QUORLOCK_LEASES` sets the number of leases; waiters are a tenth of it, listed locks ten times
-//! as many. The documented figures come from 100,000
-//! (`make trial NAME=resources`).
+//! as many.
 
 mod away;
 mod leases;
