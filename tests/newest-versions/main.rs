@@ -1,4 +1,4 @@
-//! The program of `scripts/newest-versions`. Takes a lock, writes the metrics to a file, and runs another program on the same node.
+//! The program of `scripts/trials/newest-versions`. Takes a lock, writes the metrics to a file, and runs another program on the same node.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-/* For LD_PRELOAD in scripts/not-linux: hands out high ports in turn, as macOS does. All processes count in the file COUNTER.
+/* For LD_PRELOAD in scripts/trials/not-linux: hands out high ports in turn, as macOS does. All processes count in the file COUNTER.
  *
  * Only on Linux can a test reserve the port of a dead node. With Linux's random choice, another test's server would soon get that port,
  * and the dead node's clients with it. */

@@ -1,4 +1,4 @@
-/* For LD_PRELOAD in scripts/not-linux: a signal to a process group that has only zombies fails with EPERM, as on macOS. */
+/* For LD_PRELOAD in scripts/trials/not-linux: a signal to a process group that has only zombies fails with EPERM, as on macOS. */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <errno.h>

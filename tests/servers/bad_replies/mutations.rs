@@ -49,7 +49,7 @@ fn corpus(target: &str) -> Corpus {
     all
 }
 
-/// Also writes the inputs into `QUORLOCK_CORPUS_INTO/<target>`, which `scripts/fuzz` sets.
+/// Also writes the inputs into `QUORLOCK_CORPUS_INTO/<target>`, which `scripts/trials/fuzz` sets.
 #[test]
 fn every_target_has_a_corpus() {
     for target in ["decoder", "names", "options", "replies", "urls"] {

@@ -68,7 +68,7 @@ macro_rules! in_worlds {
             )*
             $(
                 #[test]
-                #[ignore = "needs QUORLOCK_NODES: make trial NAME=compose"]
+                #[ignore = "needs QUORLOCK_NODES: scripts/compose-test"]
                 fn $external() {
                     suite::run_externally(boxed);
                 }

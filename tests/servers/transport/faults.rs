@@ -105,7 +105,7 @@ async fn a_server_that_lacks_replicas_is_named() {
     let world = World::start(1).await;
     world.set("min-replicas-to-write", "1").await;
     if common::info(world.node(), "redis_version").await == "6.2.6" {
-        // This server, the oldest of `make matrix`, lets scripts ignore the setting. No guarantee rests on the setting.
+        // This server, the oldest of the trial `matrix`, lets scripts ignore the setting. No guarantee rests on the setting.
         world.refuses("NoReplicas", &SET).await;
         assert!(world.redlock.lock("job").try_acquire().await.unwrap().is_held());
     } else {

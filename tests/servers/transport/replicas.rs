@@ -206,7 +206,7 @@ async fn reservation_does_not_wait_for_replica() {
     writer.abort();
 }
 
-/// `make matrix` has servers of both kinds.
+/// The trial `matrix` has servers of both kinds.
 #[tokio::test]
 async fn waitaof_is_used_or_reported_missing() {
     let testbed = pair().await;

@@ -1,4 +1,4 @@
-//! The targets, as functions of bytes. The suite runs them over a corpus and its mutations. `scripts/fuzz` runs them, too.
+//! The targets, as functions of bytes. The suite runs them over a corpus and its mutations. `scripts/trials/fuzz` runs them, too.
 
 mod bytes;
 pub(crate) mod corpus;
