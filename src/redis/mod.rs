@@ -37,6 +37,7 @@ pub use config::node_config::NodeConfig;
 pub(crate) use config::rules::{Participation, Rules};
 pub(crate) use config::settings::Settings;
 pub(crate) use config::slots::partition_of;
+pub(crate) use config::system_store::SystemStore;
 pub(crate) use discovery::last_polls::LastPolls;
 pub(crate) use master::connector::{RedisConnector, SharedBySlots};
 pub(crate) use scripts::client_info::this_process;

@@ -9,5 +9,7 @@ pub(crate) mod nodes;
 pub(crate) mod options;
 mod passwords;
 pub(crate) mod settings;
+#[cfg(feature = "_tls")]
+mod system_store;
 pub(crate) mod typed;
 mod zones;

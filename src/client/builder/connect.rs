@@ -248,7 +248,9 @@ impl RedlockBuilder {
             follows: self.follows_changes,
         };
         self.check_guard_choice()?;
-        let books = book.for_client(self.connect_timeout).partitions(&self.prefix)?;
+        let books = book
+            .for_client(self.connect_timeout, &self.system_store)?
+            .partitions(&self.prefix)?;
         for book in &books {
             options::check_addresses(&book.own_list())?;
         }
@@ -314,7 +316,9 @@ impl RedlockBuilder {
             spare: Vec::new(),
             follows: false,
         };
-        let books = book.for_client(self.connect_timeout).partitions(&self.prefix)?;
+        let books = book
+            .for_client(self.connect_timeout, &self.system_store)?
+            .partitions(&self.prefix)?;
         if let Err(unfit) = Runtime::current_with_io() {
             let fault = Fault::disconnected(ConnectError::from(unfit).to_string());
             let mut unreachable = Registrations::default();

@@ -39,6 +39,7 @@ impl RedlockBuilder {
             nodes: self.nodes.iter().cloned().map(mark).collect(),
             spare_nodes: self.spare_nodes.iter().cloned().map(mark).collect(),
             last_polls: self.last_polls.clone(),
+            system_store: self.system_store.clone(),
             first_resources: self.first_resources.clone(),
             password_files: Vec::new(),
             prefix: self.prefix.clone(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::node_config::NodeConfig;
 use super::slots::SLOTS_IN_A_PARTITION;
+use super::system_store::SystemStore;
 use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT};
 
 /// The configurations of one node set, and of the nodes that may join it.
@@ -23,14 +24,20 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Tells each node what it must know of the whole client: the connect timeout, and whether any node uses TLS.
-    pub(crate) fn for_client(mut self, connect_timeout: Duration) -> AddressBook {
+    /// Tells each node what it must know of the whole client: the connect timeout, whether any node uses TLS,
+    /// and the system's certificate authorities. Fails if a node needs those, and they cannot be loaded.
+    pub(crate) fn for_client(
+        mut self,
+        connect_timeout: Duration,
+        store: &SystemStore,
+    ) -> Result<AddressBook, ConfigError> {
         let has_tls = self.all().any(|node| node.config().uses_tls());
         for node in self.own.iter_mut().chain(&mut self.spare) {
             node.connect_timeout = connect_timeout.min(MAX_CONNECT_TIMEOUT);
             node.is_beside_tls |= has_tls;
+            node.use_system_store(store)?;
         }
-        self
+        Ok(self)
     }
 
     /// Returns one address book for each partition. A cluster may have several, each with three hash slots as its nodes. Any

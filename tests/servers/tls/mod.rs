@@ -4,6 +4,7 @@ mod algorithms;
 mod announced;
 mod forwarded;
 mod storms;
+mod system_store;
 
 use std::fs;
 use std::path::PathBuf;

@@ -13,6 +13,7 @@ use super::address_map::AddressMap;
 use super::credentials::CredentialsProvider;
 use super::login::{Login, Source};
 use super::slots::Slot;
+use super::system_store::SystemStore;
 use crate::node::{Fault, Reason};
 use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT};
 use crate::protocol::node::fault::reason::Cause;
@@ -23,7 +24,7 @@ use crate::redis::wire::config::{Config, Location};
 use crate::redis::wire::node_url;
 use crate::redis::wire::precautions::Precautions;
 #[cfg(feature = "_tls")]
-use crate::redis::wire::tls::{TlsClient, TlsError, TlsOptions};
+use crate::redis::wire::tls::{Authorities, TlsClient, TlsError, TlsOptions};
 
 /// How to reach one node: its address and credentials.
 ///
@@ -70,9 +71,10 @@ struct Tls {
     options: Option<TlsOptions>,
     /// What `with_tls` built from its options. `None` for a connector that came with a configuration of fred.
     client: Option<TlsClient>,
-    /// Why the system's certificate authorities could not be loaded. `check` reports this error, unless `with_tls` has
-    /// supplied other authorities.
-    system_roots_error: Option<Arc<str>>,
+    /// Whether the options name no authorities, so that `client` trusts no server without `system_authorities`.
+    trusts_system: bool,
+    /// Set when a client is built, if `trusts_system`.
+    system_authorities: Option<Authorities>,
     /// The name to verify in the servers' certificates, instead of their host names.
     server_name: Option<String>,
     /// Comes with a connector of fred.
@@ -119,11 +121,12 @@ impl NodeConfig {
             ..node
         };
         #[cfg(feature = "_tls")]
-        let node = (node.clone().with_certificates(&TlsOptions::new())).unwrap_or_else(|error| {
-            let mut node = node;
-            node.tls.system_roots_error = Some(error.to_string().into());
-            node
-        });
+        let node = node
+            .with_certificates(&TlsOptions::new())
+            .map_err(|error| ConfigError::Url {
+                shown: "".into(),
+                reason: error.to_string().into(),
+            })?;
         Ok(node)
     }
 
@@ -226,8 +229,7 @@ impl NodeConfig {
         crate::redis::wire::socket::DIAL.set(Some(Box::new(move |host| Box::new(dial(host)))));
     }
 
-    /// Rejects a user name without a password, TLS without certificate authorities, and replica acknowledgement
-    /// settings that are out of bounds.
+    /// Rejects a user name without a password, and replica acknowledgement settings that are out of bounds.
     pub(crate) fn check(self) -> Result<Self, ConfigError> {
         // The lower bound is 1 ms, because `WAIT` treats a timeout of 0 as infinite.
         let limits = Duration::from_millis(1)..=Duration::from_hours(1);
@@ -235,10 +237,6 @@ impl NodeConfig {
             && (replicas == 0 || !limits.contains(&within))
         {
             return Err(ConfigError::Acknowledgement { replicas, within });
-        }
-        #[cfg(feature = "_tls")]
-        if let Some(reason) = &self.tls.system_roots_error {
-            return Err(self.url_error(reason));
         }
         let node_url::Login { username, password } = &self.sentinel_login;
         if username.is_some() && password.is_none() && self.sentinel_credentials.is_none() {
@@ -289,11 +287,24 @@ impl NodeConfig {
             let client = options.client()?;
             self.config.encryption = Encryption::Rustls(client.connector());
             self.tls.client = Some(client);
-            self.tls.system_roots_error = None;
+            self.tls.trusts_system = options.trusts_system();
             self.tls.server_name = options.checked_server_name()?;
             self.tls.options = Some(options.clone()).filter(TlsOptions::has_files);
         }
         Ok(self)
+    }
+
+    /// Takes the authorities of `store`, if this node is encrypted and has no authorities of its own.
+    #[cfg(feature = "_tls")]
+    pub(super) fn use_system_store(&mut self, store: &SystemStore) -> Result<(), ConfigError> {
+        let loaded = self.tls.trusts_system.then(|| store.authorities()).transpose();
+        self.tls.system_authorities = loaded.map_err(|error| self.url_error(&error.to_string()))?;
+        Ok(())
+    }
+
+    #[cfg(not(feature = "_tls"))]
+    pub(super) fn use_system_store(&mut self, _: &SystemStore) -> Result<(), ConfigError> {
+        Ok(())
     }
 
     /// Returns whether the node's URL has `restart_guard=off`, so that the node grants locks right after a restart.
@@ -514,8 +525,13 @@ impl NodeConfig {
             current.precautions.tls_failure = answer
                 .failure
                 .map(|reason| format!("no new certificates: {reason}").into());
-            config.encryption = Encryption::Rustls(answer.value.connector());
             client = Some(answer.value);
+        }
+        if let Some(authorities) = &self.tls.system_authorities {
+            client = client.map(|client| client.trusting(authorities));
+        }
+        if let Some(client) = &client {
+            config.encryption = Encryption::Rustls(client.connector());
         }
         let Location::Tcp(server) = &mut config.location else {
             return Ok(current);

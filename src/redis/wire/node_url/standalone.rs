@@ -75,7 +75,7 @@ pub(super) fn tcp_config(text: &str, url: &Url, uses_tls: bool) -> Result<Config
 #[cfg(feature = "_tls")]
 fn tls() -> Result<Encryption, String> {
     crate::redis::wire::tls::TlsOptions::default()
-        .trusting(rustls::RootCertStore::empty(), Vec::new())
+        .client()
         .map(|client| Encryption::Rustls(client.connector()))
         .map_err(|error| error.to_string())
 }
