@@ -1,5 +1,5 @@
 //! Separate calls to lock and unlock, with the leases in a map. Nothing renews their TTL of 60 s, which the client's
-//! `ttl` must cover, and with the restart guard also its `guard_window`.
+//! `guard_window` must cover.
 //!
 //! Cancelling `lock` or `unlock` leaves no lock behind. At shutdown, clear the map once the requests have ended,
 //! because `drain` waits for every lease.
@@ -27,7 +27,13 @@ impl Locks {
             Err(error) => return Err(error.into()),
         };
         let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
-        leases.retain(|_, lease| lease.is_held()); // forget the leases that have ended
+        if leases.len() == leases.capacity() {
+            // Forget the leases that have ended. Room for twice the held leases keeps this scan rare.
+            leases.retain(|_, lease| lease.is_held());
+            let held = leases.len();
+            leases.shrink_to_fit();
+            leases.reserve(held);
+        }
         leases.insert(key.to_owned(), lease);
         Ok(true)
     }

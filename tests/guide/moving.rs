@@ -250,7 +250,30 @@ async fn a_lease_that_is_never_unlocked_ends_and_leaves_the_map() {
     locks.unlock("wanted").await;
     sleep(SECOND).await;
     assert!(!mock.is_held("forgotten") && !mock.is_held("wanted"));
-    assert!(locks.leases.lock().unwrap().is_empty());
+
+    for key in 0..10 {
+        assert!(locks.lock(&key.to_string()).await.unwrap());
+    }
+    assert!(!locks.leases.lock().unwrap().contains_key("forgotten"));
+}
+
+/// A lease ends between any two calls, so each scan shows as a call after which the map is no larger.
+#[tokio::test(start_paused = true)]
+async fn the_map_of_leases_is_seldom_scanned_and_stays_small() {
+    // A map's capacity can be 56, which the first number of held leases almost fills.
+    for held in [55, 80] {
+        let mock = Mock::new();
+        let locks = locks_on(&mock).await;
+        let mut sizes = Vec::new();
+        for key in 0..10 * held {
+            assert!(locks.lock(&key.to_string()).await.unwrap());
+            sizes.push(locks.leases.lock().unwrap().len());
+            sleep(MINUTE / held).await;
+        }
+        let scans = sizes.array_windows().filter(|[before, after]| after <= before);
+        assert!(scans.count() <= 20, "{sizes:?}");
+        assert!(sizes.iter().all(|size| *size <= 5 * held as usize), "{sizes:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
