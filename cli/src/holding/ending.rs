@@ -72,6 +72,24 @@ pub(super) struct Facts<'a> {
     pub(super) lease: LeaseState,
 }
 
+impl Facts<'_> {
+    fn is_told_to_stop(self) -> bool {
+        self.has_seen_ctrl_c || STOP.iter().any(|signal| self.signals.contains(signal))
+    }
+
+    /// Returns the number of the signal that has killed the command, if the user must be told of it.
+    pub(super) fn unexpected_signal(self) -> Option<i32> {
+        let (CommandState::Ended(Ended::Signal(number)) | CommandState::Gone(Ended::Signal(number))) =
+            self.command
+        else {
+            return None;
+        };
+        // Shells do not name these either, because Ctrl-C and `| head` are ordinary ways to end a command.
+        let is_ordinary = matches!(Signal::from_named_raw(number), Some(Signal::INT | Signal::PIPE));
+        (!is_ordinary && !self.is_told_to_stop()).then_some(number)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     /// The command goes on, and feeds systemd's watchdog itself.
@@ -118,7 +136,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
         (CommandState::Gone(ended), _) => return Decision::Release(ended),
         (CommandState::Ended(ended), _) => ended,
     };
-    let is_told_to_stop = facts.has_seen_ctrl_c || STOP.iter().any(|signal| facts.signals.contains(signal));
+    let is_told_to_stop = facts.is_told_to_stop();
     // The leftover processes may be handling the signal that has ended the command, so SIGTERM comes later.
     let grace = facts.kill_after;
     let is_leader = facts.subcommand == Subcommand::Lead;

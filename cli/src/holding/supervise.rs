@@ -22,7 +22,7 @@ use crate::args::variables::{
 use crate::args::{LockTimes, Recipient, Supervised};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
-use crate::output::event::{Event, StopCause};
+use crate::output::event::{Event, EventLevel, StopCause};
 use crate::output::report::Report;
 use crate::process::group::{KILL_RETRY_INTERVAL, KILL_TIMEOUT, Reach};
 use crate::process::job::{Change, Ended, Job};
@@ -202,6 +202,10 @@ impl Supervision<'_> {
                 Decision::KeepRunning => job.forward_due_stops(),
                 Decision::Release(ended) => {
                     let end = job.finish(ended);
+                    // Not earlier, because a stop for all processes can end the command before this process reads it.
+                    if let Some(number) = self.facts(command, &wakeup, job, signals).unexpected_signal() {
+                        self.report_fatal_signal(number);
+                    }
                     name_survivors(job, ended, lease.resource(), self.report);
                     if leftovers.is_some_and(|wait| wait.has_failed()) {
                         return Outcome::Ended(End::Code(exit::IN_BACKGROUND));
@@ -229,8 +233,12 @@ impl Supervision<'_> {
     }
 
     fn decide(self, command: CommandState, wakeup: &Wakeup, job: &Job, signals: &Signals) -> Decision {
+        decide(self.facts(command, wakeup, job, signals))
+    }
+
+    fn facts<'s>(self, command: CommandState, wakeup: &Wakeup, job: &Job, signals: &'s Signals) -> Facts<'s> {
         let program = self.supervised.command.first().map(Path::new);
-        decide(Facts {
+        Facts {
             subcommand: self.subcommand,
             kill_after: self.times.kill_after,
             is_kill_after_given: self.supervised.kill_after.is_some(),
@@ -245,7 +253,19 @@ impl Supervision<'_> {
                 Wakeup::Expiring(_) | Wakeup::Broken | Wakeup::Stalled => LeaseState::Lost,
                 Wakeup::Signal(_) | Wakeup::Job(_) | Wakeup::Timer => LeaseState::Held,
             },
-        })
+        }
+    }
+
+    /// Prints also with `--quiet`, because a killed command says nothing, and cron mails only output.
+    fn report_fatal_signal(self, number: i32) {
+        let name = match nix::sys::signal::Signal::try_from(number) {
+            Ok(signal) => signal.to_string(),
+            Err(_) => format!("signal {number}"),
+        };
+        self.report.event(&Event::Log {
+            weight: EventLevel::Error,
+            text: &format!("the command was killed by {name}"),
+        });
     }
 
     fn report_loss(self, cause: &Wakeup, paused: Option<Duration>) {

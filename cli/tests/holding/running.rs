@@ -42,7 +42,7 @@ async fn the_exit_code_is_that_of_the_command() {
         let output = finish(with(&urls, &[&["run", "r", "--"], command].concat())).await;
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{command:?}: {said}");
-        assert_eq!(said.is_empty(), !matches!(code, 126 | 127), "{said}");
+        assert_eq!(said.is_empty(), matches!(code, 0 | 7), "{said}");
         free(&testbed).await;
     }
 }

@@ -3,6 +3,7 @@
 mod container;
 #[cfg(target_os = "linux")]
 mod endings;
+mod fatal_signals;
 pub(crate) mod interrupts;
 #[cfg(target_os = "linux")]
 mod killed;
