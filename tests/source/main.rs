@@ -7,6 +7,7 @@ mod messages;
 mod model_edits;
 mod mutants;
 mod pictures;
+mod private_keys;
 mod purity;
 
 use std::path::Path;
