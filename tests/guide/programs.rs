@@ -247,6 +247,18 @@ fn a_hung_program_that_is_terminated_fails_and_its_keys_expire() {
     );
 }
 
+/// HAProxy's health check sends OPTIONS by default.
+#[test]
+fn the_service_is_ready_for_each_method_of_a_health_check() {
+    for_each(&[SERVICE], async |service| {
+        let address = service.request.as_ref().unwrap().peer_addr().unwrap().to_string();
+        for method in ["GET", "HEAD", "OPTIONS"] {
+            let (status, _) = common::http::ask(&address, method, "/ready").await.unwrap();
+            assert_eq!(status, 200, "{method}");
+        }
+    });
+}
+
 #[test]
 fn the_service_reports_a_lost_lease() {
     for_each(&[SERVICE], async |mut service| {

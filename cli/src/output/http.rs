@@ -31,7 +31,7 @@ pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 /// An HTTP response whose body is in memory.
 pub(crate) type Answer = Response<Full<Bytes>>;
 
-/// The handler for a server's GET and HEAD requests.
+/// The handler for a server's GET, HEAD and OPTIONS requests.
 pub(crate) trait Routes: Clone + Send + Sync + 'static {
     fn get(&self, request: Request<Incoming>) -> impl Future<Output = Answer> + Send;
 }
@@ -87,17 +87,18 @@ pub(crate) async fn serve(listener: TcpListener, routes: impl Routes) {
 }
 
 async fn handle_request(request: Request<Incoming>, routes: impl Routes) -> Result<Answer, !> {
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        let mut response = response(
-            StatusCode::METHOD_NOT_ALLOWED,
-            TEXT,
-            "only GET and HEAD\n".to_owned(),
-        );
-        let allowed = HeaderValue::from_static("GET, HEAD");
-        response.headers_mut().insert(ALLOW, allowed);
-        return Ok(response);
-    }
-    Ok(routes.get(request).await)
+    Ok(match *request.method() {
+        Method::GET | Method::HEAD => routes.get(request).await,
+        // HAProxy's health check sends OPTIONS by default. hyper leaves out the body only for HEAD.
+        Method::OPTIONS => routes.get(request).await.map(|_| Full::default()),
+        _ => {
+            let text = "only GET, HEAD and OPTIONS\n".to_owned();
+            let mut response = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
+            let allowed = HeaderValue::from_static("GET, HEAD, OPTIONS");
+            response.headers_mut().insert(ALLOW, allowed);
+            response
+        }
+    })
 }
 
 /// Builds a response with headers that forbid caching and scripts.

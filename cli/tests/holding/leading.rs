@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::operating::exporter::get;
+use crate::operating::exporter::{address, exporter, get};
 use crate::support::ports::nowhere;
 use crate::support::terminal::Terminal;
 use crate::support::{
@@ -222,6 +222,38 @@ async fn leader_and_standby_are_healthy_with_quorum() {
     for node in &testbed.nodes()[1..] {
         let names_cause = |line: &str| line.contains(&node.addr().to_string()) && line.contains("refused");
         assert!(status.lines().any(names_cause), "{status}");
+    }
+}
+
+/// HAProxy's health check sends OPTIONS by default.
+#[tokio::test]
+async fn options_gets_the_answer_to_head() {
+    let testbed = crate::one_node().await;
+    let lead = ["lead", "-v", "--listen=127.0.0.1:0", "cron", "--", "cat"];
+    let mut leader = Running::start(with(&testbed.urls(), &lead));
+    let leader_url = probe_url(&mut leader).await;
+    eventually("the first leads", async || {
+        get(&leader_url, "/leader").await.0 == 200
+    })
+    .await;
+    let mut standby = Running::start(with(&testbed.urls(), &lead));
+    let standby_url = probe_url(&mut standby).await;
+    let (_exporter, exporter_url) = exporter(&testbed.urls(), "127.0.0.1:0").await;
+    eventually("the exporter is healthy", async || {
+        get(&exporter_url, "/healthz").await.0 == 200
+    })
+    .await;
+    for (url, path, status) in [
+        (&leader_url, "/leader", 200),
+        (&standby_url, "/leader", 503),
+        (&leader_url, "/healthz", 200),
+        (&leader_url, "/other", 404),
+        (&exporter_url, "/healthz", 200),
+    ] {
+        for method in ["HEAD", "OPTIONS"] {
+            let answer = common::http::ask(address(url), method, path).await.unwrap();
+            assert_eq!(answer, (status, String::new()), "{method} {path}");
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::support::{
 use crate::{behind_proxies, one_node};
 use common::http::{ask, ask_as};
 
-fn address(url: &str) -> &str {
+pub(crate) fn address(url: &str) -> &str {
     url.trim_start_matches("http://").trim_end_matches('/')
 }
 
