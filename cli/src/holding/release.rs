@@ -99,6 +99,9 @@ impl<'a> Releaser<'a> {
         }
         let resource = names[0];
         let limit = retry_time(remaining);
+        if limit.is_zero() {
+            return outcome;
+        }
         self.report.event(&Event::Log {
             weight: EventLevel::Notice,
             text: &format!(
