@@ -104,18 +104,18 @@ async fn both_tools_read_the_same_tolerance_after_each_turn() {
         json!(["west", 500, true])
     );
 
-    // Each run of 0.6.0 stores its own tolerance, which then stays until the next success.
+    // A failed run of either tool keeps the tolerance of the last success.
     released
         .ends(&yearly("--overdue-after 600d backup -- false"), 1)
         .await;
     assert_eq!(
         optional(&agreed_job(tools, "failed", 1).await),
-        json!([null, 600, false])
+        json!([null, 500, false])
     );
     today.ends(&yearly("backup -- false"), 1).await;
     assert_eq!(
         optional(&agreed_job(tools, "failed", 1).await),
-        json!([null, 600, false])
+        json!([null, 500, false])
     );
 
     today
