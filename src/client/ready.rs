@@ -209,10 +209,8 @@ impl Redlock {
     }
 
     pub(super) fn guard_advice(&self, faults: &[(Arc<str>, Fault)]) -> Option<GuardAdvice> {
-        let stored_window = self.inner.context.set.connector.window();
-        let follows_ttl = self.inner.defaults().under(stored_window).guard_follows_ttl();
         let faults = faults.iter().map(|(_, fault)| fault);
-        Some(GuardAdvice::of(faults, self.were_nodes_used(), &self.inner.prefix)?.with_ttl(follows_ttl))
+        GuardAdvice::of(faults, self.were_nodes_used(), &self.inner.prefix)
     }
 
     /// Waits, for `limit` at most, while some nodes are under the restart guard and others are still connecting. The latter might

@@ -12,8 +12,6 @@ pub(crate) const DEFAULT_KEY_PREFIX: &str = "quorlock:";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuardAdvice {
     remedy: Remedy,
-    /// Whether this client's TTL sets the length of the guard.
-    follows_ttl: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,27 +40,12 @@ impl GuardAdvice {
             let key_prefix = key_prefix.into();
             Remedy::InitIfNew { key_prefix }
         };
-        Some(GuardAdvice {
-            remedy,
-            follows_ttl: false,
-        })
-    }
-
-    /// Also names this client's TTL as the cause, if the guard `follows_ttl`.
-    pub(crate) fn with_ttl(self, follows_ttl: bool) -> GuardAdvice {
-        GuardAdvice { follows_ttl, ..self }
+        Some(GuardAdvice { remedy })
     }
 }
 
 impl fmt::Display for GuardAdvice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.follows_ttl {
-            // A shorter TTL also shortens a running guard, so the advice has a condition.
-            f.write_str(
-                "this client's long TTL (--ttl) lengthens the guard: leases are renewed, so the default TTL suits \
-                 work of any length, but shorten the TTL only while no lock has the long TTL; ",
-            )?;
-        }
         match &self.remedy {
             Remedy::Wait => f.write_str("wait, because earlier locks may still be held"),
             Remedy::InitIfNew { key_prefix } => write!(

@@ -28,8 +28,6 @@ struct Details {
     lists: Lists,
     refusal_reason: Option<RefusalReason>,
     guard: Option<GuardCase>,
-    /// Whether the client's default TTL sets the length of the restart guard.
-    guard_follows_ttl: bool,
     /// Whether the call's time ended while it was queued behind its own client. `AcquireError::Held` cannot get a field for this.
     timed_out_in_queue: bool,
 }
@@ -79,7 +77,6 @@ impl Votes {
                 lists,
                 refusal_reason: None,
                 guard: None,
-                guard_follows_ttl: false,
                 timed_out_in_queue: false,
             }),
         }
@@ -87,10 +84,6 @@ impl Votes {
 
     pub(crate) fn set_guard_case(&mut self, case: GuardCase) {
         self.details.guard = Some(case);
-    }
-
-    pub(crate) fn set_guard_follows_ttl(&mut self, follows_ttl: bool) {
-        self.details.guard_follows_ttl = follows_ttl;
     }
 
     pub(crate) fn set_timed_out_in_queue(&mut self, timed_out: bool) {
@@ -109,7 +102,7 @@ impl Votes {
             Some(GuardCase::MayBeNew { key_prefix }) => key_prefix,
             _ => DEFAULT_KEY_PREFIX,
         };
-        Some(GuardAdvice::of(faults, was_used, key_prefix)?.with_ttl(self.details.guard_follows_ttl))
+        GuardAdvice::of(faults, was_used, key_prefix)
     }
 
     pub(crate) fn guard_outlasts_lock(&self) -> bool {

@@ -38,8 +38,9 @@ pub(crate) struct LockOptions {
     /// Whether a `ttl` above the guard window is shortened instead of rejected, provided that the watchdog renews the lease.
     /// Set for a request's own TTL. With the restart guard on, a new lease is shortened in any case.
     pub(crate) may_shorten_ttl: bool,
-    /// Whether the options are for an acquire, and not for a read or for a lease that exists already.
-    pub(crate) is_new_lease: bool,
+    /// Whether a lease will rely on the TTL. Connecting, observing and releasing do not, so they accept a TTL above
+    /// the guard window.
+    pub(crate) is_for_lease: bool,
     /// How long the caller expects to hold the lock. A TTL is derived from it, and replaces `ttl`.
     pub(crate) expected_hold: Option<Duration>,
     /// The TTL derived from recent hold times. It replaces `ttl`, unless `expected_hold` yields a longer TTL.
@@ -87,7 +88,7 @@ impl Default for LockOptions {
         LockOptions {
             ttl: None,
             may_shorten_ttl: false,
-            is_new_lease: false,
+            is_for_lease: false,
             expected_hold: None,
             learned_ttl: None,
             uses_history: false,
@@ -118,11 +119,12 @@ impl Default for LockOptions {
 }
 
 impl LockOptions {
-    /// Returns these options as a client's defaults. A default TTL above the guard window lengthens the
-    /// client's restart guard. Leases of that TTL may have been granted under a stored window, and a restart
-    /// can erase the window together with their keys.
+    /// Returns these options as a client's defaults. With the restart guard on, only the guard window limits a
+    /// lease, because other clients wait no longer than that for a restarted node (M2). With the guard off, a lease
+    /// may also have a longer default TTL.
     pub(crate) fn into_client_defaults(self) -> LockOptions {
-        let longest_ttl = self.own_window().max(self.ttl());
+        let least = if self.restart_guard { MIN_TTL } else { self.ttl() };
+        let longest_ttl = self.own_window().max(least);
         LockOptions {
             longest_ttl,
             own_longest_ttl: longest_ttl,
@@ -141,26 +143,9 @@ impl LockOptions {
     /// Returns these options for an acquire. With the restart guard on, the new lease must fit into the
     /// guard window, because other clients wait no longer than that for a restarted node (M2).
     pub(crate) fn for_new_lease(mut self) -> LockOptions {
-        self.is_new_lease = true;
+        self.is_for_lease = true;
         self.may_shorten_ttl |= self.restart_guard;
         self
-    }
-
-    /// Returns the longest TTL that these options may use.
-    fn ttl_limit(&self) -> Duration {
-        if self.is_new_lease && !self.is_window_stored {
-            self.own_limit_for_new_leases()
-        } else {
-            self.longest_ttl
-        }
-    }
-
-    fn own_limit_for_new_leases(&self) -> Duration {
-        if self.restart_guard {
-            self.own_window().max(MIN_TTL)
-        } else {
-            self.own_longest_ttl
-        }
     }
 
     /// Returns the guard window configured on this client, ignoring its default TTL and any window stored on the nodes.
@@ -174,11 +159,6 @@ impl LockOptions {
         self.restart_guard.then_some(window)
     }
 
-    /// Returns whether the client's default TTL, and not a guard window, sets the length of the restart guard.
-    pub(crate) fn guard_follows_ttl(&self) -> bool {
-        !self.is_window_stored && self.longest_ttl > self.own_window()
-    }
-
     /// Returns the TTL before validation. A TTL derived from hold times is clamped to what the other options allow.
     fn ttl(&self) -> Duration {
         if let Some(advised) = self.expected_hold.map(ttl_for_hold).max(self.learned_ttl) {
@@ -189,7 +169,7 @@ impl LockOptions {
             let longest_for_retention = self.retention.unwrap_or(Duration::MAX) / RETENTION_IN_TTLS;
             return advised
                 .max(whole_seconds(least))
-                .min(self.ttl_limit())
+                .min(self.longest_ttl)
                 .min(longest_for_retention);
         }
         match self.ttl {
@@ -213,17 +193,13 @@ impl LockOptions {
             });
         }
         let mut requested_ttl = None;
-        let window = self.ttl_limit();
+        let window = self.longest_ttl;
         if ttl > window && self.may_shorten_ttl && self.watchdog {
             requested_ttl = Some(ttl);
             ttl = window;
         }
-        if ttl > window {
-            return Err(if self.is_window_stored {
-                ConfigError::TtlBeyondSet { ttl, window }
-            } else {
-                ConfigError::TtlBeyondGuard { ttl, window }
-            });
+        if ttl > window && self.is_for_lease {
+            return Err(self.beyond_window(ttl));
         }
         if let Some(hold) = self.expected_hold.filter(|hold| is_tight(*hold, ttl)) {
             return Err(ConfigError::ExpectedHold { hold, ttl });
@@ -250,7 +226,7 @@ impl LockOptions {
         let settings = LockSettings {
             ttl,
             requested_ttl,
-            own_longest_ttl: self.own_limit_for_new_leases().max(ttl),
+            own_longest_ttl: self.own_longest_ttl.max(ttl),
             drift: self.drift,
             validity,
             request_timeout,
@@ -266,7 +242,6 @@ impl LockOptions {
             counts_in_table: self.retention.is_none(),
             held_from: Some(Duration::ZERO),
             guard: self.guard(),
-            guard_follows_ttl: self.guard_follows_ttl(),
             label: self.label,
             location: None,
         };
@@ -313,6 +288,8 @@ impl LockOptions {
     ) -> Result<LockSettings, ConfigError> {
         let mut options = LockOptions {
             ttl: Some(ttl),
+            is_for_lease: true,
+            restart_guard: settings.guard.is_some(),
             own_longest_ttl: settings.own_longest_ttl,
             ..LockOptions::default()
         };
@@ -325,6 +302,27 @@ impl LockOptions {
         }
         let wanted = options.under(stored).settings()?;
         Ok(if ttl > settings.ttl { wanted } else { *settings })
+    }
+
+    /// Returns the refusal of a TTL that is above the guard window, and was not shortened.
+    fn beyond_window(&self, ttl: Duration) -> ConfigError {
+        let (window, has_restart_guard) = (self.longest_ttl, self.restart_guard);
+        let lacks_watchdog = self.may_shorten_ttl && !self.watchdog;
+        if self.is_window_stored {
+            ConfigError::TtlBeyondSet {
+                ttl,
+                window,
+                lacks_watchdog,
+                has_restart_guard,
+            }
+        } else {
+            ConfigError::TtlBeyondGuard {
+                ttl,
+                window,
+                lacks_watchdog,
+                has_restart_guard,
+            }
+        }
     }
 
     fn kind(&self) -> Result<Kind, ConfigError> {
@@ -399,37 +397,17 @@ mod tests {
     }
 
     #[test]
-    fn guard_window_limits_ttl() {
-        let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
-        let with = |client: LockOptions, ttl| {
-            LockOptions {
-                ttl: Some(ttl),
-                ..client
-            }
-            .settings()
-        };
-        let client = LockOptions::default().into_client_defaults();
-        assert!(with(client.clone(), DEFAULT_GUARD_WINDOW).is_ok());
-        let refused = ConfigError::TtlBeyondGuard {
-            ttl: minute,
-            window: DEFAULT_GUARD_WINDOW,
-        };
-        assert_eq!(with(client, minute).unwrap_err(), refused);
-        let options = LockOptions {
-            ttl: Some(minute),
-            ..LockOptions::default()
-        };
-        let client = options.into_client_defaults();
-        for ttl in [minute, second] {
-            assert_eq!(with(client.clone(), ttl).unwrap().guard, Some(minute));
+    fn only_the_window_sets_the_guard() {
+        let second = Duration::from_secs(1);
+        for (window, ttl) in [(None, None), (Some(second), None), (None, Some(FIVE_MINUTES))] {
+            let settings = settings(|o| (o.guard_window, o.ttl) = (window, ttl)).unwrap();
+            let window = window.unwrap_or(DEFAULT_GUARD_WINDOW);
+            // Connecting accepts the long TTL.
+            assert_eq!(
+                (settings.ttl, settings.guard),
+                (ttl.unwrap_or(window), Some(window))
+            );
         }
-        let options = LockOptions {
-            guard_window: Some(second),
-            ..LockOptions::default()
-        };
-        let settings = options.into_client_defaults().settings().unwrap();
-        assert_eq!((settings.ttl, settings.guard), (second, Some(second)));
-        assert!(with(client, minute + second).is_err());
     }
 
     fn client_with_ttl_of_five_minutes(change: impl FnOnce(&mut LockOptions)) -> LockOptions {
@@ -445,7 +423,12 @@ mod tests {
     fn new_lease_fits_into_the_window_whatever_the_default_ttl() {
         let acquire = |change| client_with_ttl_of_five_minutes(change).for_new_lease().settings();
         let (ttl, window) = (FIVE_MINUTES, DEFAULT_GUARD_WINDOW);
-        let beyond = ConfigError::TtlBeyondGuard { ttl, window };
+        let beyond = |lacks_watchdog| ConfigError::TtlBeyondGuard {
+            ttl,
+            window,
+            lacks_watchdog,
+            has_restart_guard: true,
+        };
         let changes: [fn(&mut LockOptions); 8] = [
             |_| (),
             |o| o.learned_ttl = Some(FIVE_MINUTES),
@@ -458,10 +441,13 @@ mod tests {
         ];
         let [renewed, learned, fixed, with_window, unguarded, relying @ ..] = changes.map(acquire);
         let renewed = renewed.unwrap();
-        assert_eq!((renewed.ttl, renewed.guard), (window, Some(ttl)));
-        assert_eq!(LockOptions::lengthened(&renewed, ttl, None).unwrap_err(), beyond);
+        assert_eq!((renewed.ttl, renewed.guard), (window, Some(window)));
+        assert_eq!(
+            LockOptions::lengthened(&renewed, ttl, None).unwrap_err(),
+            beyond(false)
+        );
         assert_eq!(learned.unwrap().ttl, window);
-        assert_eq!(fixed.unwrap_err(), beyond);
+        assert_eq!(fixed.unwrap_err(), beyond(true));
         assert_eq!((with_window.unwrap().ttl, unguarded.unwrap().ttl), (ttl, ttl));
         for outcome in relying {
             assert!(
@@ -472,11 +458,12 @@ mod tests {
     }
 
     #[test]
-    fn attached_lease_keeps_its_ttl_above_the_window() {
-        let attached = client_with_ttl_of_five_minutes(|_| ()).settings().unwrap();
-        assert_eq!((attached.ttl, attached.requested_ttl), (FIVE_MINUTES, None));
-        assert!(LockOptions::lengthened(&attached, FIVE_MINUTES, None).is_ok());
-        assert!(LockOptions::lengthened(&attached, 2 * FIVE_MINUTES, None).is_err());
+    fn unguarded_lease_may_be_lengthened_up_to_the_default_ttl() {
+        let client = client_with_ttl_of_five_minutes(|o| o.restart_guard = false);
+        let lease = client.for_new_lease().settings().unwrap();
+        assert_eq!((lease.ttl, lease.requested_ttl), (FIVE_MINUTES, None));
+        assert!(LockOptions::lengthened(&lease, FIVE_MINUTES, None).is_ok());
+        assert!(LockOptions::lengthened(&lease, 2 * FIVE_MINUTES, None).is_err());
     }
 
     #[test]

@@ -43,8 +43,6 @@ pub(crate) struct LockSettings {
     /// The guard window: the longest TTL in use. A node that may have lost locks grants none for at least this long (M2).
     /// `None` if that restart guard is off.
     pub(crate) guard: Option<Duration>,
-    /// Whether the client's default TTL has lengthened `guard`. Errors then name that cause.
-    pub(crate) guard_follows_ttl: bool,
     /// When the caller got the lease, as an offset from the start of the successful attempt. Hold times are measured
     /// from then. `None` if the hold time is not recorded: the lease is provisional, unused or detached.
     pub(crate) held_from: Option<Duration>,
@@ -82,6 +80,7 @@ impl LockSettings {
                 ttl,
                 window: self.ttl,
                 relying,
+                has_restart_guard: self.guard.is_some(),
             }),
             None => Ok(()),
         }

@@ -43,7 +43,7 @@ async fn options_needing_uncapped_ttl_are_rejected() {
     refusals.push(lease.try_detach().unwrap_err().to_string());
     for refusal in refusals {
         assert!(
-            refusal.contains("clients with the restart guard would wait 65s for a node after each restart"),
+            refusal.contains("A restarted node then grants no locks for 65s"),
             "{refusal}"
         );
     }
@@ -63,6 +63,47 @@ async fn options_needing_uncapped_ttl_are_rejected() {
         inner.try_detach(),
         Err(ConfigError::ShortenedTtl { .. })
     ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_of_an_unrenewed_long_ttl_names_both_ways_out_and_only_a_real_pause() {
+    for is_guarded in [true, false] {
+        let builder = seeded_mock().builder().restart_guard(is_guarded);
+        let request = builder.connect().await.unwrap().lock("a").ttl(MINUTE);
+        let refusal = request.watchdog(false).await.unwrap_err().to_string();
+        let places = ["is refused", "keep the watchdog on", "a guard_window of 60s"];
+        assert!(
+            places.map(|part| refusal.find(part).unwrap()).is_sorted(),
+            "{refusal}"
+        );
+        assert_eq!(refusal.contains("restart"), is_guarded, "{refusal}");
+        assert!(refusal.split(' ').count() <= 55, "{refusal}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_handle_needs_the_window_to_be_attached_but_not_to_be_observed_or_released() {
+    let mock = seeded_mock();
+    let with_window = mock.builder().guard_window(MINUTE).connect().await.unwrap();
+    let lease = with_window.lock("a").ttl(MINUTE).await.unwrap();
+    let handle = lease.try_detach().unwrap().unwrap();
+
+    let with_ttl = mock.builder().ttl(MINUTE).connect().await.unwrap();
+    let refusal = with_ttl.attach(&handle).await.unwrap_err().to_string();
+    assert!(
+        refusal.contains("a guard_window of 60s") && !refusal.contains("watchdog"),
+        "{refusal}"
+    );
+    let unguarded = mock.builder().ttl(MINUTE).restart_guard(false);
+    for redlock in [with_window, unguarded.connect().await.unwrap()] {
+        let lease = redlock.attach(&handle).await.unwrap();
+        assert!(lease.remaining() > WINDOW);
+        assert!(lease.try_detach().unwrap().is_some());
+    }
+
+    let outcome = with_ttl.release_detached(&handle).await.unwrap();
+    assert_eq!(outcome, quorlock::ReleaseOutcome::Released);
+    with_ttl.lock("a").wait_for_release().await.unwrap();
 }
 
 const QUEUE_TIMEOUT: &str = "waited in this client's queue for its whole `within`";

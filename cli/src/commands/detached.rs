@@ -79,8 +79,8 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     end
 }
 
-/// Refuses a TTL above the guard window. The library does so, too, but only after the restart guard, which
-/// that very TTL has lengthened.
+/// Refuses a TTL above the guard window. The library does so, too, but only after the restart guard, and with advice
+/// for programs.
 async fn check_window(redlock: &Redlock, arguments: &Acquire) -> Result<(), Failure> {
     let times = &arguments.lock.times;
     if !times.is_ttl_given || locking::window_below_ttl(redlock, times).is_none() {
@@ -216,12 +216,16 @@ fn number_or_empty(number: Option<u64>) -> String {
 /// Resumes the lease that the handle string describes, which renews the lock for another TTL, and leaves the lock held on exit.
 pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<End, Failure> {
     let handle = &arguments.handle.lease()?;
-    if let Err(failure) = check_ttl(&arguments.handle, handle).await {
-        check_ttl(&arguments.handle, &cli::without_line_end(handle).ok_or(failure)?).await?;
-    }
-    let builder = builder(&arguments.handle, handle)?
+    let needed_window = match window_for(&arguments.handle, handle).await {
+        Ok(window) => window,
+        Err(failure) => window_for(&arguments.handle, &cli::without_line_end(handle).ok_or(failure)?).await?,
+    };
+    let mut builder = builder(&arguments.handle, handle)?
         .name("quorlock extend")
         .ttl(handle.ttl());
+    if let Some(window) = needed_window {
+        builder = builder.guard_window(window);
+    }
     let redlock = connect(builder).await?;
     let late = late_nodes::names(&redlock);
     // Extend before any wait, which could end a lease that is about to expire.
@@ -311,23 +315,22 @@ fn wait_limit(arguments: &Handle, handle: &DetachedLease) -> Duration {
     late_nodes::limit_for_lease(handle.ttl(), arguments.existing.nodes.connect_timeout)
 }
 
-/// Rejects a handle whose TTL appears to have been altered. Without this check, the client would register the wrong TTL as its
-/// guard window.
+/// Returns the guard window that `extend` needs for the handle's TTL, or `None` if the command's own window covers that
+/// TTL. Rejects a handle whose TTL appears to have been altered, because the client would register for that long.
 ///
 /// A lock's keys expire no earlier than one TTL after the owner token was created. The real TTL is therefore at most the token's
 /// age plus the keys' remaining time.
-async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Failure> {
-    if handle.ttl()
-        <= arguments
-            .guard_window
-            .unwrap_or(locking::LIBRARY_DEFAULT_GUARD_WINDOW)
-    {
-        return Ok(());
+async fn window_for(arguments: &Handle, handle: &DetachedLease) -> Result<Option<Duration>, Failure> {
+    let own = arguments
+        .guard_window
+        .unwrap_or(locking::LIBRARY_DEFAULT_GUARD_WINDOW);
+    if handle.ttl() <= own {
+        return Ok(None);
     }
     let observer = connect(builder(arguments, handle)?.observe()).await?;
     // If the nodes store a guard window, the library itself rejects any longer TTL.
-    if observer.guard_window().is_some() {
-        return Ok(());
+    if let Some(stored) = observer.guard_window() {
+        return Ok((handle.ttl() <= stored).then(|| handle.ttl()));
     }
     late_nodes::wait_unless_decided(&observer, handle.resource(), wait_limit(arguments, handle)).await;
     let lock = observer
@@ -358,7 +361,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
     let now = SystemTime::now();
     let age = now.duration_since(handle.owner().began().unwrap_or(now));
     if handle.ttl() <= age.unwrap_or_default() + remaining + MAX_CLOCK_SKEW {
-        return Ok(());
+        return Ok(Some(handle.ttl()));
     }
     Err(Failure::usage(format!(
         "the handle's TTL of {ttl} is longer than the one that the lock was acquired with: give the handle as it was printed. If \

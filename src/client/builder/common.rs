@@ -47,8 +47,8 @@ impl RedlockBuilder {
     /// Sets the default [`ttl`](crate::LockRequest::ttl), instead of 30 s (or the [`guard_window`](Self::guard_window), if that is
     /// shorter).
     ///
-    /// With the restart guard on, a TTL above 30 s needs a guard window that covers it. Otherwise leases are
-    /// shortened or refused, as with a request's TTL, and this client's restart guard lasts as long as the TTL.
+    /// With the restart guard on, a TTL above the guard window has the same effect as a request's TTL. With the guard
+    /// off, a lease may rely on the whole default TTL.
     #[doc(alias("expiry", "lease_time"))]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.defaults.ttl = Some(ttl);

@@ -24,7 +24,6 @@ struct FailedCall {
     last_sent: Option<FailureKind>,
     holders_seen: HoldersSeen,
     guard_case: GuardCase,
-    guard_follows_ttl: bool,
     /// Whether the call has waited in the local queue until its time limit.
     has_timed_out: bool,
 }
@@ -43,7 +42,6 @@ impl AcquireCall {
                 _ => HoldersSeen::default(),
             },
             guard_case: self.guard_case(),
-            guard_follows_ttl: self.settings.guard_follows_ttl,
             has_timed_out: ticket.is_some()
                 && retry.deadline.has_reached_limit()
                 && !retry.deadline.within().is_zero(),
@@ -114,7 +112,6 @@ fn choose_error(
         }
     };
     votes.set_guard_case(call.guard_case);
-    votes.set_guard_follows_ttl(call.guard_follows_ttl);
     match kind {
         FailureKind::Shed if !is_behind_holder => AcquireError::Overloaded {
             resource,
@@ -203,7 +200,6 @@ mod tests {
             waited: Duration::ZERO,
             last_sent: None,
             holders_seen: HoldersSeen::default(),
-            guard_follows_ttl: false,
             has_timed_out: false,
             guard_case: GuardCase::MayBeNew {
                 key_prefix: "app:".into(),

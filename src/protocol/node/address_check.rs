@@ -24,8 +24,8 @@ const MAX_DOUBT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy)]
 pub(crate) struct Windows {
     pub(crate) guard: Duration,
-    /// For a check that only a backlog has started. Every backup leaves a backlog, so a long TTL does not
-    /// prolong that check.
+    /// For a check that only a backlog has started. Every backup leaves a backlog, so the long TTL of a
+    /// client without the restart guard does not prolong that check.
     pub(crate) after_backlog: Duration,
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct Rules {
     pub(crate) window: Duration,
     /// Whether the user has set `window`. If not, a value that is stored on the nodes takes precedence.
     pub(crate) is_window_set: bool,
-    /// The longer of `window` and the client's TTL.
+    /// The same as `window`, unless the restart guard is off and the client's default TTL is longer.
     pub(crate) longest_ttl: Duration,
     /// Whether the restart guard is on.
     pub(crate) is_guarded: bool,

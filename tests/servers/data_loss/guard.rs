@@ -183,7 +183,7 @@ async fn everysec_nodes_are_guarded_after_restart() {
     }
 }
 
-/// The guard lasts for the longer of TTL and window, plus a heartbeat period, from the beginning of the incarnation (M2).
+/// The guard lasts for the window, whatever the TTL, plus a heartbeat period, from the beginning of the incarnation (M2).
 #[tokio::test]
 async fn emptied_node_votes_again_after_guard() {
     let testbed = durable(1).await;
@@ -200,7 +200,10 @@ async fn emptied_node_votes_again_after_guard() {
         let Some(Fault::Restarted { ago, remaining }) = fault else {
             panic!("{fault:?}")
         };
-        assert_eq!(ago + remaining, Duration::from_millis(6_000 + look_millis));
+        assert_eq!(
+            ago + remaining,
+            Duration::from_millis(window * 1_000 + look_millis)
+        );
         grant(&redlock.lock("job").within(LONG)).await;
     }
 }
@@ -294,19 +297,18 @@ async fn temporarily_disabled_aof_revokes_durability() {
 }
 
 #[tokio::test]
-async fn errors_name_the_ttl_only_if_it_lengthens_the_guard() {
+async fn only_the_window_lengthens_the_guard() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let guarded = Testbed::builder().nodes(1).arg("appendfsync", "no");
     let testbed = guarded.start().await.unwrap();
     let builder = || common::builder().urls(testbed.urls()).ttl(HOUR);
-    for (builder, is_named) in [(builder(), true), (builder().guard_window(HOUR), false)] {
+    // The second client would lengthen the guard of the first.
+    for (builder, seconds) in [(builder(), 0..=36), (builder().guard_window(HOUR), 3_000..=3_606)] {
         let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
-        let not_ready = redlock.ready_within(LONG).await.unwrap_err();
-        let not_locked = redlock.lock("job").try_acquire().await.unwrap_err();
-        for error in [not_locked.to_string(), not_ready.to_string()] {
-            assert!(error.contains("(restart guard)"), "{error}");
-            assert_eq!(error.contains("this client's long TTL"), is_named, "{error}");
-        }
+        let left = redlock.ready_in().unwrap();
+        assert!(seconds.contains(&left.as_secs()), "{left:?}");
+        let error = redlock.lock("job").try_acquire().await.unwrap_err().to_string();
+        assert!(error.contains("(restart guard)"), "{error}");
     }
 }
 

@@ -31,6 +31,39 @@ fn stored_window_alone_allows_a_second_holder() {
     run_once(0, &["second holder"], |seed, ledger| run(seed, ledger, false));
 }
 
+/// No lease is trusted for that TTL, so neither its client nor another one has to wait for it (M2).
+#[test]
+fn long_default_ttl_prolongs_no_guard() {
+    for seed in seeds::selected(4, 16) {
+        run_once(
+            seed,
+            &["granted to the long TTL", "granted to the default TTL"],
+            |seed, ledger| {
+                let mut rng = Rng::with_seed(seed);
+                let (nodes, ttl) = ([1, 3, 5][rng.usize(..3)], ms(rng.u64(120..20_000) * 1_000));
+                let mut world = World::new(rng, Plan::without_faults(nodes, 30_000), ledger);
+                world.settle();
+                let members = world.members.clone();
+                for node in 0..nodes {
+                    world.inflict(Fault::Empty, node);
+                }
+                for (event, ttl) in [
+                    ("granted to the long TTL", ttl),
+                    ("granted to the default TTL", ms(30_000)),
+                ] {
+                    world.start(&members, async move |host, builder| {
+                        let redlock = builder.ttl(ttl).connect().await.unwrap();
+                        let _lease = redlock.lock(event).within(ms(45_000)).await.unwrap();
+                        host.note(event, "");
+                    });
+                    world.pass(1_000);
+                }
+                world.pass(50_000);
+            },
+        );
+    }
+}
+
 fn run(seed: u64, ledger: SharedLedger, rival_has_window: bool) {
     let mut rng = Rng::with_seed(seed);
     let (nodes, window) = ([1, 3, 5][rng.usize(..3)], rng.u64(80..=120) * 1_000);

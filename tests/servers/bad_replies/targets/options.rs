@@ -157,9 +157,7 @@ async fn check(settings: &Settings) {
         );
     }
     assert_eq!(guard.is_some(), settings.guard.unwrap_or(true));
-    // The client's default TTL lengthens its guard, although no new lease may have that TTL.
-    let default_ttl = if settings.at_client { settings.ttl } else { MIN_TTL };
-    assert!(guard.is_none_or(|guard| guard == settings.window.max(default_ttl)));
+    assert!(guard.is_none_or(|guard| guard == settings.window.max(MIN_TTL)));
 
     let _ = timeout(A_WHILE, lease.expiring(settings.lead)).await;
     let _ = lease.extend().await;
