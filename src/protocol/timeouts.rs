@@ -65,12 +65,9 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a wait without a limit tolerates an outage of a Sentinel group or a cluster. With Sentinel's defaults, a crash is noticed
 /// after 30 s, and a failed election is repeated after 6 minutes. A cluster's defaults need a minute and a half for the same.
 pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_mins(10);
-/// The longest that `connect` waits for a master at a standalone address that leads to a replica, if the
-/// other nodes are no quorum (R1). A proxy or DNS follows a failover by then, and a wrong address must be
-/// reported in the end.
-pub(crate) const MAX_WAIT_FOR_MASTER: Duration = Duration::from_secs(60);
-/// The same while the address leads to several servers, as a proxy's may until its next health checks.
-pub(crate) const MAX_WAIT_FOR_ONE_SERVER: Duration = Duration::from_secs(5);
+/// How long `connect` waits for a passing state of the servers to end, if its caller has no limit (R1). A proxy
+/// or DNS follows a failover by then, and a wrong address must be reported in the end.
+pub(crate) const PASSING_STATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `Redlock::ready` waits for a reconnecting node before it estimates the wait without that node. Covers a quick reconnect.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);
 /// How long a node that has just connected may take to store the client's registration, which its votes need in order to count.

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use common::cluster::{Cluster, SLOTS};
+use common::log::Log;
 use common::{PATIENCE, acquire_on_all, eventually, tell, unguarded};
+use quorlock::cli::BuilderExt;
 use quorlock::node::{Fault, NodeState, Unfit};
 use quorlock::testbed::Testbed;
 use quorlock::{AcquireError, ConnectError, LockStatus, NodeConfig, RedlockBuilder, ReleaseOutcome};
@@ -193,15 +195,16 @@ async fn partitioned_master_is_not_trusted() {
     tell(&cluster.0.nodes()[0], &["SET", &format!("{}x", SLOTS[1].1), "1"]).await;
 }
 
+fn is_unfit(error: &ConnectError, unfit: Unfit) -> bool {
+    let fault = Some(Err(Fault::Unfit(unfit)));
+    matches!(error, ConnectError::Misconfigured(votes) if votes.iter().any(|vote| vote.answer == fault))
+}
+
 #[tokio::test]
 async fn config_errors_are_reported_at_once() {
     let refusal = async |builder: RedlockBuilder| {
         let connecting = builder.connect_timeout(10 * PATIENCE).connect();
         timeout(PATIENCE, connecting).await.unwrap().unwrap_err()
-    };
-    let is_unfit = |error: &ConnectError, unfit: Unfit| {
-        let fault = Some(Err(Fault::Unfit(unfit)));
-        matches!(error, ConnectError::Misconfigured(votes) if votes.iter().any(|vote| vote.answer == fault))
     };
     let (cluster, plain) = (Cluster::start(1, 0).await, Testbed::start(1).await.unwrap());
     let (url, seed) = (cluster.url(), &cluster.0.nodes()[0]);
@@ -213,13 +216,28 @@ async fn config_errors_are_reported_at_once() {
     assert!(error.to_string().contains("a cluster is a whole set"), "{error}");
     let error = refusal(common::builder().urls([&url]).key_prefix("{app}:")).await;
     assert!(error.to_string().contains("cannot contain '{'"), "{error}");
+}
 
+#[tokio::test]
+async fn uncovered_slots_are_an_error_only_if_the_quorum_needs_them() {
+    let cluster = Cluster::start(1, 0).await;
+    let (url, seed) = (cluster.url(), &cluster.0.nodes()[0]);
     tell(seed, &["CLUSTER", "DELSLOTS", "2730"]).await;
     let redlock = unguarded([&url]).connect().await.unwrap();
     assert!(redlock.lock("job").acquire().await.unwrap().is_held());
     tell(seed, &["CLUSTER", "DELSLOTS", "8192"]).await;
-    let error = refusal(common::builder().urls([&url])).await;
+    let impatient = common::builder().passing_states_within(Some(Duration::ZERO));
+    let error = impatient.urls([&url]).connect().await.unwrap_err();
     assert!(is_unfit(&error, Unfit::UncoveredSlot), "{error}");
+
+    let (log, _guard) = Log::start();
+    let connecting = tokio::spawn(unguarded([&url]).connect());
+    eventually("the client waits", async || {
+        log.lines("WARN", "a setup is under way") > 0
+    })
+    .await;
+    tell(seed, &["CLUSTER", "ADDSLOTS", "2730", "8192"]).await;
+    connecting.await.unwrap().unwrap();
 }
 
 /// A cluster refuses a whole script call that declares a forbidden key.

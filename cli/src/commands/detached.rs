@@ -470,7 +470,7 @@ fn lease_lost(what: &str) -> Failure {
 fn builder(arguments: &Handle, handle: &DetachedLease) -> Result<RedlockBuilder, Failure> {
     let mut builder = nodes::builder_for(&arguments.existing)?
         .for_resources([handle.resource()])
-        .master_within(None);
+        .passing_states_within(None);
     if let Some(window) = arguments.guard_window {
         builder = builder.guard_window(window);
     }

@@ -33,16 +33,15 @@ pub(crate) fn builder(
 ) -> Result<RedlockBuilder, Failure> {
     let builder = nodes::builder(nodes, urls)?;
     let tolerated_outage = tolerated_outage(&builder, lock);
-    // If addresses lead to replicas, and the other nodes are no quorum, the library waits this long for a
-    // master, but a minute at most. The exit code is then 78.
-    let master_within = match wait(lock).wait {
+    // A state that outlasts this time, such as a cluster without slots, gives the exit code 78.
+    let passing_states_within = match wait(lock).wait {
         None => Duration::ZERO,
         Some(wait) => wait.limit().max(nodes.connect_timeout),
     };
     let builder = builder
         .for_resources([resource])
         .connect_within(tolerated_outage)
-        .master_within(Some(master_within))
+        .passing_states_within(Some(passing_states_within))
         .fail_when_refused(fails_when_refused(lock))
         .name(lock.name.clone().unwrap_or(name))
         .fencing(!lock.no_fencing)

@@ -123,8 +123,8 @@ pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuil
         // Only the commands with `--accept-eviction` advise it. A command that inspects locks has no such
         // option, because it would then call an evicted lock free while its holder runs.
         .eviction_advice(None)
-        // An operator wants to hear of a replica at once. Only the commands of a job wait for a master.
-        .master_within(Some(Duration::ZERO))
+        // An operator wants to hear of a replica at once. Only the commands of a job wait for such a state.
+        .passing_states_within(Some(Duration::ZERO))
 }
 
 /// Parses node URLs, and applies the options for TLS, addresses, replica acknowledgements and passwords to each node.

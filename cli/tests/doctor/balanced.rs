@@ -8,7 +8,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::examine;
-use crate::support::outcome;
+use crate::support::{ends, outcome};
 
 /// Gives each connection to the next of `servers`, in turn. Returns the URL.
 async fn balancer(servers: &[&TestNode]) -> [String; 1] {
@@ -57,8 +57,15 @@ async fn master_and_replica_behind_one_address_are_named() {
     for servers in [[master, replica], [replica, master]] {
         doctor_and_init_refuse(&balancer(&servers).await, "1 master and 1 replica").await;
     }
-    let (code, said) = outcome(&balancer(&[replica, master]).await, &["run", "job", "--", "true"]).await;
-    assert!(code == 78 && said.contains("1 master and 1 replica"), "{said}");
+    let said = ends(&balancer(&[replica, master]).await, "run -n job -- true", 78).await;
+    assert!(said.contains("1 master and 1 replica"), "{said}");
+    // A job that may wait tries again, and a replica never votes.
+    ends(
+        &balancer(&[replica, master]).await,
+        "run --no-restart-guard job -- true",
+        0,
+    )
+    .await;
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ mod marks;
 pub(crate) mod occurrences;
 mod order;
 pub(crate) mod outages;
+mod passing_states;
 mod periods;
 mod quick_start;
 mod releasing;

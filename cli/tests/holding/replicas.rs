@@ -72,7 +72,7 @@ async fn jobs_wait_for_the_master_while_the_address_leads_to_a_replica() {
         &extend,
     ] {
         let mut job = Running::start(with(&urls, &Vec::from_iter(line.split(' '))));
-        while !job.said().await.contains("found a replica at") {}
+        while !job.said().await.contains("a failover or a setup is under way") {}
         jobs.push(job);
     }
     address.lead_to(master.direct_addr());

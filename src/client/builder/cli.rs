@@ -15,9 +15,9 @@ pub trait BuilderExt {
     /// Sets what messages about eviction advise beside changing the server.
     fn eviction_advice(self, advice: Option<Advice>) -> Self;
 
-    /// Sets how long `connect` waits for a master while an address leads to a replica. `None`, the default,
-    /// stands for the limit of `connect`.
-    fn master_within(self, limit: Option<Duration>) -> Self;
+    /// Sets how long `connect` waits for the end of a state that a failover or a setup passes through. `None`,
+    /// the default, stands for the limit of `connect`. `Duration::MAX` stands for a minute in such a state.
+    fn passing_states_within(self, limit: Option<Duration>) -> Self;
 
     /// Lets `connect` fail before its timeout if so many nodes refuse the TCP connection that the remaining
     /// nodes cannot form a quorum, or if other clients use another list.
@@ -40,8 +40,8 @@ impl BuilderExt for RedlockBuilder {
         self
     }
 
-    fn master_within(mut self, limit: Option<Duration>) -> Self {
-        self.master_within = limit;
+    fn passing_states_within(mut self, limit: Option<Duration>) -> Self {
+        self.passing_states_within = limit;
         self
     }
 

@@ -46,10 +46,10 @@ impl RedlockBuilder {
     /// get 2.5 s to report a conflicting list, within the timeout. On a cluster, [each partition](Self::for_resources)
     /// needs a quorum.
     ///
-    /// During a failover, a standalone address may lead to a replica. If the other nodes are too few, the call logs a warning, and waits
-    /// for a master [as for a node that is down](Self::connect_within), but for a minute at most.
-    /// If the sentinels do not know a group's name, the call tries again until its timeout, because their address
-    /// may lead to another sentinel the next time.
+    /// A failover or a setup passes through states that look like wrong settings: an address leads to a replica
+    /// or to several masters, the sentinels do not know the group, or the cluster has no slots. If only such
+    /// states are in the way, the call logs a warning, and waits [as for a node that is down](Self::connect_within).
+    /// If that wait has no limit, the call fails after a minute in those states.
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.
@@ -110,7 +110,7 @@ impl RedlockBuilder {
     /// # Errors
     /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
     pub fn connect_lazy(mut self) -> Result<Redlock, ConnectError> {
-        self.master_within = Some(Duration::ZERO);
+        self.passing_states_within = Some(Duration::ZERO);
         self.fails_when_refused = true;
         let (redlock, quorum) = self.connect_within(Duration::ZERO).start()?;
         let context = &redlock.inner.context;
@@ -157,7 +157,7 @@ impl RedlockBuilder {
         let (count, limits) = (books.len(), self.limits());
         let client = settings.client.id;
         let second_client = self.second_client(&runtime, client);
-        let dialler = Dialler {
+        let mut dialler = Dialler {
             shared: SharedBySlots::new(&books[0], &settings, self.last_polls),
             books,
             settings,
@@ -175,6 +175,8 @@ impl RedlockBuilder {
             .filter(|number| named.is_empty() || named.contains(number))
             .collect();
         let (sets, quorums): (Vec<_>, Vec<_>) = numbers.iter().map(|number| dialler.dial(*number)).unzip();
+        // The other partitions connect inside a call, whose caller has not asked to wait.
+        dialler.settings.passing_states_within = Duration::ZERO;
         let connecting = Connecting::default();
         let clock = dialler.clock.clone();
         let closed = dialler.closed.clone();
@@ -258,7 +260,9 @@ impl RedlockBuilder {
             prefix: (*self.prefix).into(),
             timeout,
             connect_within: self.connect_within.min(MAX_TTL),
-            master_within: self.master_within.unwrap_or(self.connect_within.max(timeout)),
+            passing_states_within: self
+                .passing_states_within
+                .unwrap_or(self.connect_within.max(timeout)),
             fails_when_refused: self.fails_when_refused,
             grace: self.connect_grace.min(timeout),
             carrier: self.carrier,
@@ -272,6 +276,7 @@ impl RedlockBuilder {
                 participation: self.participation,
             },
             has_warned_of_own_window: Arc::default(),
+            has_warned_of_passing_state: Arc::default(),
             client: self.client(),
         };
         Ok((books, settings))

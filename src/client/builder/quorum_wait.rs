@@ -1,17 +1,19 @@
 //! The wait in `connect`: until a quorum of nodes is up, or until it is clear that the configuration is wrong.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::replicas::{several_servers, several_servers_twice};
+use super::replicas::several_servers;
 use crate::error::ConnectError;
-use crate::node::votes::{NodeVote, Votes, short};
+use crate::node::votes::{NodeVote, Votes, once_each, short};
 use crate::node::{Fault, ListConflict, NodeState, Unfit};
+use crate::options::MAX_TTL;
 use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::quorum::quorum;
-use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MAX_TIMER_DELAY, MAX_WAIT_FOR_MASTER};
+use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MAX_TIMER_DELAY, PASSING_STATE_TIMEOUT};
 use crate::redis::{Participation, RedisConnector, Settings};
 use crate::request::health::{self, Health};
 use crate::request::{NodeHealth, NodeSet, Nodes};
@@ -36,8 +38,7 @@ pub(super) async fn wait_for_quorum(
         started,
         deadline: started + settings.timeout,
         grace_deadline: None,
-        master_deadline: None,
-        fails_over: set.fails_over,
+        passing_deadline: None,
     };
     // `connect` does not wait for the restart guard, hence zero. `Some` still makes it wait for the short check, on the first use
     // of a node list, that no other client uses these servers with a different list.
@@ -47,19 +48,13 @@ pub(super) async fn wait_for_quorum(
         let health = Health::of(set, nodes, guard);
         match wait.check(&health) {
             Some(Err(ConnectError::Misconfigured(votes))) => {
-                let Some(limit) = wait.begin_wait_for_master(&health) else {
-                    let explained = several_servers(nodes, &votes).await;
-                    return Err(ConnectError::Misconfigured(explained.unwrap_or(votes)));
-                };
-                if let Some(explained) = several_servers_twice(nodes, &votes, limit, runtime).await {
-                    return Err(ConnectError::Misconfigured(explained));
-                }
-                continue;
+                let explained = several_servers(nodes, &votes).await;
+                return Err(ConnectError::Misconfigured(explained.unwrap_or(votes)));
             }
             Some(outcome) => return outcome,
             None => {}
         }
-        let limit = wait.next_check().saturating_duration_since(Instant::now());
+        let limit = wait.next_deadline().saturating_duration_since(Instant::now());
         let due = Instant::now() + limit;
         health::outdated(runtime, vec![health], limit).await;
         if due.elapsed() > MAX_TIMER_DELAY && !was_frozen {
@@ -87,25 +82,18 @@ struct QuorumWait<'a> {
     nodes: &'a Nodes,
     settings: &'a Settings,
     started: Instant,
-    /// The end of the connect timeout. During an outage, it is extended up to the limit `connect_within`.
+    /// The end of the connect timeout. It is extended during an outage or a passing state.
     deadline: Instant,
     /// While a quorum is ready: until when the remaining nodes are awaited.
     grace_deadline: Option<Instant>,
-    /// Once replicas at standalone addresses have prevented a quorum: until when their masters are awaited.
-    master_deadline: Option<Instant>,
-    /// Whether sentinels or a cluster name the masters.
-    fails_over: bool,
+    /// Once passing states have been the only obstacle: until when their end is awaited.
+    passing_deadline: Option<Instant>,
 }
 
 impl QuorumWait<'_> {
     /// Returns the result of `connect`, or `None` to keep waiting.
     fn check(&mut self, health: &Health) -> Option<Result<(), ConnectError>> {
         let now = Instant::now();
-        // A load balancer may lead the next attempt to another sentinel, which knows the group.
-        if now < self.deadline && health.nodes.iter().any(is_unknown_to_sentinels) {
-            self.grace_deadline = None;
-            return None;
-        }
         let all_answered = health
             .nodes
             .iter()
@@ -119,9 +107,7 @@ impl QuorumWait<'_> {
         let conflict = unknown_nodes.or_else(|| self.conflict(health));
         let is_quorum_up = self.has_quorum(health, NodeHealth::is_up);
         let is_quorum_ready = self.has_quorum(health, is_ready);
-        let is_quorum_possible = self.has_quorum(health, |node| {
-            !needs_reconfiguration(node) || (is_replica(node) && self.awaits_master(now))
-        });
+        let is_quorum_possible = self.has_quorum(health, |node| !needs_reconfiguration(node));
         if is_quorum_ready && conflict.is_none() {
             let grace = self.grace();
             self.grace_deadline.get_or_insert(now + grace);
@@ -139,11 +125,11 @@ impl QuorumWait<'_> {
         }
         // A demoted master may be unable to vote only for a moment, during a failover, so it is an error only if no quorum is
         // possible without it.
-        let is_misconfigured = health.nodes.iter().any(|node| match &node.state {
-            NodeState::Down(Fault::Unfit(unfit)) => !unfit.is_passing() || !is_quorum_possible,
-            _ => false,
-        });
-        if is_misconfigured {
+        let mut unfit_states = health.nodes.iter().filter_map(unfit);
+        if unfit_states.any(|unfit| !unfit.is_passing() || !is_quorum_possible) {
+            if self.has_only_passing_obstacles(health) && self.extend_for_passing_states(health, now) {
+                return None;
+            }
             return Some(Err(ConnectError::Misconfigured(self.votes(health))));
         }
         match conflict {
@@ -164,36 +150,54 @@ impl QuorumWait<'_> {
         None
     }
 
-    /// Returns whether a node that is a replica counts as down, because a failover may be under way.
-    fn awaits_master(&self, now: Instant) -> bool {
-        if self.fails_over {
-            return !self.settings.connect_within.is_zero();
-        }
-        self.master_deadline.is_some_and(|deadline| now < deadline)
+    /// Returns whether `connect` could succeed once the states have ended that a failover or a setup passes
+    /// through (R1).
+    fn has_only_passing_obstacles(&self, health: &Health) -> bool {
+        let is_tolerable = |unfit: &Unfit| unfit.may_end_by_itself() || unfit.is_passing();
+        let may_come_up = |node: &NodeHealth| {
+            !needs_reconfiguration(node) || unfit(node).is_some_and(Unfit::may_end_by_itself)
+        };
+        health.nodes.iter().filter_map(unfit).all(is_tolerable) && self.has_quorum(health, may_come_up)
     }
 
-    /// Begins the one wait for the masters of standalone addresses, and returns its length. `None` if the caller has no time left, or
-    /// if replicas are not the only obstacle.
-    fn begin_wait_for_master(&mut self, health: &Health) -> Option<Duration> {
-        let left = self.settings.master_within.saturating_sub(self.started.elapsed());
-        let limit = left.min(MAX_WAIT_FOR_MASTER);
-        if limit.is_zero() || self.fails_over || self.master_deadline.is_some() {
-            return None;
+    /// Extends the deadline as for an outage. Returns `false` if the caller has no time left.
+    fn extend_for_passing_states(&mut self, health: &Health, now: Instant) -> bool {
+        let (timeout, within) = (self.settings.timeout, self.settings.passing_states_within);
+        let mut limit = *self.passing_deadline.get_or_insert(if within > MAX_TTL {
+            // A wrong address looks the same, and must be reported even to a caller without a limit.
+            now + PASSING_STATE_TIMEOUT.max(timeout)
+        } else {
+            self.started + within
+        });
+        if now < limit {
+            self.warn_of_passing_states(health, limit - now);
         }
-        let deadline = Instant::now() + limit;
-        self.master_deadline = Some(deadline);
-        self.deadline = self.deadline.max(deadline);
-        if self.check(health).is_some() {
-            return None;
+        // Even a single attempt tries again, because a load balancer may lead to another sentinel next time.
+        if health.nodes.iter().any(is_unknown_to_sentinels) {
+            limit = limit.max(self.started + timeout);
         }
-        let replicas = health.nodes.iter().filter(|node| is_replica(node));
+        if now >= self.deadline {
+            self.deadline = limit.min(now + timeout);
+        }
+        self.grace_deadline = None;
+        now < limit
+    }
+
+    fn warn_of_passing_states(&self, health: &Health, left: Duration) {
+        if self.settings.has_warned_of_passing_state.swap(true, Relaxed) {
+            return;
+        }
+        // A node has its own warning for each state that the client can work around.
+        let unreported = once_each(health.nodes.iter().filter_map(|node| {
+            let unfit = unfit(node).filter(|unfit| !unfit.is_passing())?;
+            Some((&*node.name, unfit))
+        }));
+        let separator = if unreported.is_empty() { "" } else { ": " };
         log::warn!(
             target: LOG_TARGET,
-            "found a replica at {}: waiting up to {} for a master, in case a failover is under way",
-            Vec::from_iter(replicas.map(|node| &*node.name)).join(", "),
-            short(limit)
+            "waiting up to {} for the nodes, in case a failover or a setup is under way{separator}{unreported}",
+            short(left)
         );
-        Some(limit)
     }
 
     fn votes(&self, health: &Health) -> Votes {
@@ -202,13 +206,6 @@ impl QuorumWait<'_> {
         }
         // A first attempt has the same timeout as this wait, and may not have reported its stage yet.
         votes(health, |address| self.connector.timed_out(address))
-    }
-
-    fn next_check(&self) -> Instant {
-        match self.master_deadline {
-            Some(deadline) if Instant::now() < deadline => deadline.min(self.next_deadline()),
-            _ => self.next_deadline(),
-        }
     }
 
     fn next_deadline(&self) -> Instant {
@@ -230,7 +227,11 @@ impl QuorumWait<'_> {
     /// later is still reported promptly.
     fn extend_for_outage(&mut self, health: &Health, now: Instant) {
         let timeout = self.settings.timeout;
-        let limit = self.started + self.settings.connect_within;
+        let own_limit = self.started + self.settings.connect_within;
+        // A server may be down for a moment at the end of a passing state.
+        let limit = self
+            .passing_deadline
+            .map_or(own_limit, |passing| passing.max(own_limit));
         if self.deadline >= limit {
             return;
         }
@@ -284,16 +285,16 @@ fn is_ready(node: &NodeHealth) -> bool {
     node.is_up() && !matches!(node.left_out, Some(Fault::Unsettled { .. }))
 }
 
-fn is_replica(node: &NodeHealth) -> bool {
-    node.state == NodeState::Down(Fault::Unfit(Unfit::Replica))
+fn unfit(node: &NodeHealth) -> Option<&Unfit> {
+    match &node.state {
+        NodeState::Down(Fault::Unfit(unfit)) => Some(unfit),
+        _ => None,
+    }
 }
 
 /// Returns whether the sentinels that have answered do not know the group's name.
 fn is_unknown_to_sentinels(node: &NodeHealth) -> bool {
-    matches!(
-        node.state,
-        NodeState::Down(Fault::Unfit(Unfit::UnknownService { .. }))
-    )
+    matches!(unfit(node), Some(Unfit::UnknownService { .. }))
 }
 
 /// Returns whether nothing listens at the node's address.

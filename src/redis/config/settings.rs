@@ -17,8 +17,9 @@ pub(crate) struct Settings {
     pub(crate) timeout: Duration,
     /// How long to wait for the first quorum of nodes, if that is longer than `timeout`.
     pub(crate) connect_within: Duration,
-    /// How long after the start a standalone address that leads to a replica counts as an outage, and not as an error.
-    pub(crate) master_within: Duration,
+    /// How long to wait for the end of states that a failover or a setup passes through, such as a replica's.
+    /// A time above `MAX_TTL` stands for a caller without a limit.
+    pub(crate) passing_states_within: Duration,
     /// Whether to stop waiting for a quorum as soon as too many nodes have refused the TCP connection.
     pub(crate) fails_when_refused: bool,
     /// Grace period for the remaining nodes to connect, once a quorum is connected.
@@ -29,5 +30,7 @@ pub(crate) struct Settings {
     /// Whether the client has warned that it lacks the stored guard window. The heartbeats of all partitions
     /// share this flag, so that the client warns once.
     pub(crate) has_warned_of_own_window: Arc<AtomicBool>,
+    /// The same for the warning that `connect` waits for a passing state.
+    pub(crate) has_warned_of_passing_state: Arc<AtomicBool>,
     pub(crate) client: LocalClient,
 }

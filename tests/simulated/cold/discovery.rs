@@ -23,9 +23,9 @@ const SEEDS: u64 = 4;
 const MASTER: usize = 0;
 /// A server that no sentinel monitors.
 const STRANGER: usize = 1;
-const SENTINELS: [usize; 3] = [2, 3, 4];
+pub(super) const SENTINELS: [usize; 3] = [2, 3, 4];
 /// The address in the clients' URL. As a load balancer does, it leads to one of the sentinels.
-const SERVICE: usize = 15;
+pub(super) const SERVICE: usize = 15;
 
 /// Returns a master with three sentinels.
 fn group(seed: u64) -> World {
@@ -34,11 +34,15 @@ fn group(seed: u64) -> World {
         Plan::without_faults(1, WINDOW),
         Rc::default(),
     );
+    add_sentinels(&mut world);
+    world
+}
+
+pub(super) fn add_sentinels(world: &mut World) {
     for node in SENTINELS {
-        start_sentinel(&mut world, node, &SENTINELS);
+        start_sentinel(world, node, &SENTINELS);
     }
     world.network.leads_to.insert(SERVICE, SENTINELS[0]);
-    world
 }
 
 /// Makes `node` a sentinel of the master that lists this `group`.

@@ -18,6 +18,7 @@
 //! | `overload.rs` | a scenario with more calls than the nodes can serve |
 //! | `stalls.rs` | a scenario in which the clients' runtimes stall, so that second clients rescue their leases |
 //! | `rescues.rs` | a scenario with one holder, whose runtime stalls at the worst times |
+//! | `passing_states.rs` | a scenario in which a client connects during a failover or a setup |
 //! | `gate.rs` | stalls a client's runtime |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
@@ -72,6 +73,7 @@ mod network;
 mod observer;
 mod overload;
 mod panics;
+mod passing_states;
 mod plan;
 mod process;
 mod queue;

@@ -55,7 +55,7 @@ pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Repor
     let builder = locking::with_times(
         nodes::builder_for(&arguments.existing)?
             .name(client_name)
-            .master_within(Some(Duration::MAX))
+            .passing_states_within(Some(Duration::MAX))
             .for_resources([name]),
         &arguments.times,
     );

@@ -184,6 +184,19 @@ fn roles(masters: usize, replicas: usize) -> String {
 }
 
 impl Unfit {
+    /// Returns whether a failover, a move or the setup of a deployment passes through this state, so that
+    /// waiting may be enough (R1).
+    pub(crate) fn may_end_by_itself(&self) -> bool {
+        matches!(
+            self,
+            Unfit::Replica
+                | Unfit::SeveralServers { .. }
+                | Unfit::UncoveredSlot
+                | Unfit::SeedWithoutCluster { .. }
+                | Unfit::UnknownService { .. }
+        )
+    }
+
     /// Returns whether the problem may go away without a change of the client's settings. The client then keeps working
     /// with the other nodes.
     pub fn is_passing(&self) -> bool {

@@ -25,10 +25,11 @@ async fn resent_acquire_changes_the_generation() {
     let clock = Clock::new(machine());
     let settings = Settings {
         has_warned_of_own_window: Default::default(),
+        has_warned_of_passing_state: Default::default(),
         prefix: "quorlock:".into(),
         timeout: TEST_TIMEOUT,
         connect_within: Duration::ZERO,
-        master_within: Duration::ZERO,
+        passing_states_within: Duration::ZERO,
         fails_when_refused: false,
         grace: TEST_TIMEOUT,
         carrier: None,
