@@ -6,7 +6,7 @@ use quorlock::cli::{self, CheckUp, CheckedNode, Finding, Severity};
 use serde_json::{Value, json};
 
 use crate::args::Doctor;
-use crate::connect::{hints, locking, nodes};
+use crate::connect::{credentials, hints, locking, nodes};
 use crate::exit::{self, Failure};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
@@ -15,12 +15,21 @@ use crate::survey::findings::sections;
 
 pub(crate) async fn doctor(arguments: Doctor, report: &Report) -> Result<u8, Failure> {
     let builder = nodes::builder_for(&arguments.existing)?;
-    let check_up = scanning::show(
+    let mut check_up = scanning::show(
         report,
         cli::check_up(locking::with_times(builder, &arguments.times)),
     )
     .await
     .map_err(|error| nodes::not_connected(&error))?;
+    for hint in credentials::line_feed_hints(&arguments.existing.nodes) {
+        for finding in check_up
+            .findings
+            .iter_mut()
+            .filter(|finding| finding.code == "auth")
+        {
+            let _ = write!(finding.advice, ". {hint}");
+        }
+    }
     out::print(report, || document(&check_up), || text(&check_up))?;
     let code = exit_code(&check_up, arguments.strict);
     if code == exit::FINDINGS {

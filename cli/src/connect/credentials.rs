@@ -1,5 +1,6 @@
 //! Reads Redis passwords from `--password-file` or from the output of `--credentials-command`.
 
+use std::fs;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -79,6 +80,36 @@ pub(super) fn rejections() -> Vec<String> {
     let providers = PROVIDERS.get().into_iter();
     let providers = providers.flat_map(|providers| [&providers.of_nodes, &providers.of_sentinels]);
     providers.flatten().filter_map(cli::rejection_of).collect()
+}
+
+/// Explains the line feed at the end of each password file whose password a server has rejected. Nearly every
+/// such file has one, so this is rarely the cause, and only `doctor` mentions it.
+pub(crate) fn line_feed_hints(nodes: &Nodes) -> Vec<String> {
+    let Providers {
+        of_nodes,
+        of_sentinels,
+    } = providers(nodes);
+    let sources = [
+        (PASSWORD_FILE, &nodes.password_file, of_nodes),
+        (
+            SENTINEL_PASSWORD_FILE,
+            &nodes.sentinel_password_file,
+            of_sentinels,
+        ),
+    ];
+    let hints = sources.into_iter().filter_map(|(variable, file, provider)| {
+        cli::rejection_of(provider.as_ref()?)?;
+        // A pipe cannot be read again.
+        let content = fs::read(file.as_ref().filter(|file| file.is_file())?).ok()?;
+        content.ends_with(b"\n").then(|| {
+            format!(
+                "The file of {} ends in a line feed, which is not sent: if the server has got the same secret \
+                 with its line feed, remove that where the secret is stored",
+                origins::of(variable)
+            )
+        })
+    });
+    hints.collect()
 }
 
 /// Returns a provider that runs `script` whenever the client needs credentials.

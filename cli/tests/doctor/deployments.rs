@@ -137,6 +137,27 @@ async fn limited_proxy_is_not_mistaken_for_tls_port() {
     assert_eq!(output.status.code(), Some(1), "{shown}");
 }
 
+/// Like Docker's published port without a server behind it, the mock accepts each connection and closes it.
+#[tokio::test]
+async fn a_forwarded_port_without_a_server_is_named_before_tls() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    let mut schemes = vec!["redis", "redis-cluster"];
+    schemes.extend(cfg!(feature = "_tls").then_some("rediss"));
+    let check = async |scheme| {
+        let urls = [format!("{scheme}://{address}")];
+        let (_, output) = crate::support::outcome(&urls, &["doctor", "--connect-timeout=3s"]).await;
+        let before_tls = output.split("rediss://").next().unwrap();
+        assert!(
+            before_tls.contains("port is forwarded") && before_tls.contains("`bind`"),
+            "{output}"
+        );
+        assert!(!output.contains("quorlock doctor"), "{output}");
+    };
+    futures_util::future::join_all(schemes.into_iter().map(check)).await;
+}
+
 #[tokio::test]
 async fn cluster_passes_with_slots_on_three_shards() {
     let cluster = common::cluster::Cluster::start(3, 0).await;

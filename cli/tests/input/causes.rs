@@ -45,6 +45,34 @@ async fn a_rejected_password_is_named_with_its_place_and_its_likely_mistake() {
     );
 }
 
+/// The server has got the secret with its line feed, as from `--requirepass $(PASSWORD)` in Kubernetes.
+#[tokio::test]
+async fn a_line_feed_after_a_secret_is_named() {
+    let testbed = secured(1, "other").await;
+    let node = &testbed.nodes()[0];
+    common::tell(node, &["ACL", "SETUSER", "default", ">sEcReT\n"]).await;
+    let run = ["run", "-q", "job", "--", "true"];
+    let url = format!("redis://:sEcReT\n@{}", node.addr());
+    let error = ends(set(std::slice::from_ref(&url), &[], &run), 2).await;
+    assert!(error.contains("line feed") && error.contains("%0A"), "{error}");
+    assert!(!error.contains("sEcReT"), "{error}");
+    ends(set(&[url.replace('\n', "%0A")], &[], &run), 0).await;
+
+    let urls = [format!("redis://{}", node.addr())];
+    let file = testbed.folder().join("password").display().to_string();
+    for (content, is_named) in [("sEcReT\n", true), ("sEcReT", false), ("other\n", false)] {
+        fs::write(&file, content).unwrap();
+        let (_, report) = outcome(&urls, &["doctor", "--password-file", &file]).await;
+        let after_usual_cause = report.split_once("correct the user name").unwrap_or_default().1;
+        assert_eq!(after_usual_cause.contains("line feed"), is_named, "{report}");
+        assert_eq!(report.contains("line feed"), is_named, "{report}");
+        assert!(!report.contains("sEcReT"), "{report}");
+    }
+    fs::write(&file, "sEcReT\n").unwrap();
+    let error = ends(set(&urls, &[("QUORLOCK_PASSWORD_FILE", &file)], &run), 69).await;
+    assert!(!error.contains("line feed"), "{error}");
+}
+
 #[tokio::test]
 async fn a_quiet_job_that_loses_its_lock_names_the_rejected_password() {
     let testbed = secured(1, "old").await;

@@ -8,11 +8,26 @@ use crate::redis::wire::node_url::misplaced_password;
 /// Splits a list of URLs at commas and whitespace. The URLs themselves are not parsed, and an empty list is accepted.
 ///
 /// # Errors
-/// [`ConfigError::UrlList`] if a blank has split a URL, or an address contains a comma or a password.
+/// [`ConfigError::UrlList`] if a blank or a line feed has split a URL, or an address contains a comma or a
+/// password.
 pub fn split_urls(list: &str) -> Result<Vec<String>, ConfigError> {
     let urls = split(list);
-    check_split(&urls).map_err(|reason| ConfigError::UrlList { reason })?;
+    let checked = check_lines(list).and_then(|()| check_split(&urls));
+    checked.map_err(|reason| ConfigError::UrlList { reason })?;
     Ok(urls)
+}
+
+/// Fails if a line begins with what follows a user name or a password in a URL. Other line feeds separate URLs.
+fn check_lines(list: &str) -> Result<(), &'static str> {
+    let continues_url =
+        |line: &str| line.starts_with(['@', '&']) || (line.starts_with(':') && line.contains('@'));
+    if list.lines().skip(1).any(continues_url) {
+        return Err(
+            "a node's URL contains a line feed, as after a secret that `echo` has written: remove it where the \
+             secret is stored, or write %0A if the server's password has it, too",
+        );
+    }
+    Ok(())
 }
 
 /// Splits a list of URLs at commas and whitespace. A comma that is not followed by a URL with a scheme is kept, because
@@ -88,6 +103,26 @@ fn has_comma_outside_password(url: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_feed_is_named_only_if_it_follows_a_secret() {
+        for (list, is_named) in [
+            ("redis://:sEc\n@a", true),
+            ("redis://a\nredis://u:sEc\r\n@b", true),
+            ("redis://u\n:sEc@a", true),
+            (
+                "redis-sentinel://a?sentinelPassword=sEc\n&sentinelServiceName=m",
+                true,
+            ),
+            ("unix:///s?password=sEc\n&db=1", true),
+            ("redis://a\nredis://:sEc x@b", false),
+        ] {
+            let error = split_urls(list).unwrap_err().to_string();
+            assert_eq!(error.contains("line feed"), is_named, "{error}");
+            assert!(!error.contains("sEc"), "{error}");
+        }
+        assert_eq!(split_urls("redis://:p@a\nredis://:p@b\n").unwrap().len(), 2);
+    }
 
     #[test]
     fn split_keeps_commas_in_passwords() {

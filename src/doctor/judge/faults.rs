@@ -3,6 +3,7 @@
 //! The advice must be safe in a network partition: a server that looks broken from here may be cut off from a side that
 //! still grants locks.
 
+use crate::error::missing_rule;
 use crate::node::{Advice, Fault, GuardAdvice, Permission, Unfit};
 use crate::protocol::node::fault::reason::Cause;
 use crate::redis::connection::probe::finding::Finding;
@@ -27,6 +28,9 @@ pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on
 /// failover or move, and otherwise an error.
 pub(crate) fn finding(fault: &Fault, was_used: bool, prefix: &str) -> Finding {
     let seen = fault.to_string();
+    if let Some(advice) = permission_advice(fault, prefix) {
+        return Finding::error(code(fault), seen, advice);
+    }
     match fault {
         Fault::Disconnected { reason } if !reason.advice().is_empty() => {
             let advice = Vec::from_iter(reason.advice().iter().map(Advice::to_string));
@@ -52,6 +56,18 @@ pub(crate) fn finding(fault: &Fault, was_used: bool, prefix: &str) -> Finding {
             format!("{SLOW_ADVICE}. If the port is for TLS, the URL needs rediss://"),
         ),
         _ => Finding::error(code(fault), seen, advice(fault)),
+    }
+}
+
+/// Returns how to cure a permission error. `None` for other faults.
+pub(super) fn permission_advice(fault: &Fault, prefix: &str) -> Option<String> {
+    let Fault::NoPermission { needs } = fault else {
+        return None;
+    };
+    match needs {
+        Permission::Database => Some(DATABASE_ADVICE.to_owned()),
+        Permission::Unnamed => Some("give the user what ACL LOG on the server shows as denied".to_owned()),
+        _ => missing_rule(fault, prefix).map(|rule| format!("give the user {rule}")),
     }
 }
 
@@ -169,7 +185,7 @@ fn advice(fault: &Fault) -> &'static str {
         }
         fault if fault.has_cause(Cause::SlowReply) => SLOW_ADVICE,
         Fault::Disconnected { .. } | Fault::ConnectionLost { .. } => {
-            "start the server, or correct its address; look for firewalls"
+            "start the server, or correct its address or its `bind` setting; look for firewalls"
         }
         _ if ErrKind::of(fault) == Some(ErrKind::TooManyClients) => {
             "raise the server's maxclients, or close connections of other clients"

@@ -40,6 +40,7 @@ pub(crate) use rights::{
     CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, SELECT, TABLE_KEY,
 };
 
+use crate::protocol::node::fault::permission::REFERRAL_TO_DOCTOR;
 use crate::redis::connection::probe::finding::Finding;
 
 /// Returns the findings for each node, in the order of the nodes, followed by the findings for the whole set. Within
@@ -53,6 +54,10 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
         findings.extend(of_node.into_iter().map(|finding| finding.on(&node.name)));
     }
     findings.extend(marks::judge(facts));
+    // Many findings quote a fault, whose message is written for the users of other commands.
+    for finding in &mut findings {
+        finding.seen = finding.seen.replace(REFERRAL_TO_DOCTOR, "");
+    }
     findings.sort_by_key(|finding| {
         let position = facts
             .nodes

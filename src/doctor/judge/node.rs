@@ -7,7 +7,6 @@ use super::facts::{NodeFacts, RoaringBitmaps, ServerFacts};
 use super::faults::{self, DISK_ADVICE, MEMORY_ADVICE};
 use super::foreign_keys;
 use super::rights::{self, MissingRight, Purpose, SELECT};
-use crate::error::missing_rule;
 use crate::node::Fault;
 use crate::protocol::fencing::MAX_CELL_LEAD;
 use crate::protocol::ttl::ttl_for_round_trip;
@@ -79,12 +78,9 @@ fn failed_lock(node: &NodeFacts, prefix: &str) -> Option<Finding> {
         fault => Some(Finding::error(
             "lock_failed",
             format!("a trial lock has failed: {fault}"),
-            match missing_rule(fault, prefix) {
-                Some(rule) => format!("give the user {rule}"),
-                None => {
-                    "use a server or service that runs all commands of the client, in scripts too".to_owned()
-                }
-            },
+            faults::permission_advice(fault, prefix).unwrap_or_else(|| {
+                "use a server or service that runs all commands of the client, in scripts too".to_owned()
+            }),
         )),
     }
 }

@@ -442,3 +442,23 @@ fn the_promise_agrees_with_the_findings() {
     unguarded.has_restart_guard = false;
     assert!(promise(unguarded).contains("two holders"));
 }
+
+#[test]
+fn no_finding_refers_to_the_doctor() {
+    use crate::node::Permission::{Channels, Keys, Unnamed};
+
+    for (needs, advice) in [(Keys, "~p:*"), (Channels, "&p:*"), (Unnamed, "ACL LOG")] {
+        let denial = Fault::NoPermission { needs };
+        let mut facts = set();
+        facts.nodes[0].down = Some(denial.clone());
+        facts.nodes[1].lock_fault = Some(denial.clone());
+        facts.nodes[2].server = Err(denial);
+        let findings = judge(&facts);
+        assert!(
+            !format!("{findings:?}").contains("quorlock doctor"),
+            "{findings:?}"
+        );
+        let cures = findings.iter().filter(|finding| finding.advice.contains(advice));
+        assert_eq!(cures.count(), 2, "{findings:?}");
+    }
+}

@@ -126,6 +126,14 @@ pub(crate) fn is_tls_rejection(fault: &Fault) -> bool {
     matches!(fault, Fault::Tls { .. }) || fault.has_cause(Cause::HandshakeRefused)
 }
 
+/// Returns whether the other side has closed or reset the connection.
+#[cfg(feature = "_tls")]
+pub(crate) fn is_closed_by_peer(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+}
+
 /// Returns the TLS error that an I/O error wraps. `None` if it wraps none.
 #[cfg(feature = "_tls")]
 pub(crate) fn tls_cause(error: &io::Error) -> Option<&rustls::Error> {

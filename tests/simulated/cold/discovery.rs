@@ -5,12 +5,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use fastrand::Rng;
+use quorlock::node::NodeState;
 use quorlock::{ConnectError, RedlockBuilder};
 
 use super::cluster::SHARDS;
 use super::jobs::{self, Ending, Turn};
 use super::plan::Plan;
-use super::process::Host;
+use super::process::{Host, ms};
 use super::sentinel::{self, Sentinel};
 use super::world::World;
 
@@ -105,6 +106,37 @@ fn start_running_client(world: &mut World) -> usize {
     client
 }
 
+/// Starts a client that takes no lock. Returns the present faults of its nodes. The client ends when they
+/// are dropped.
+fn start_watching(world: &mut World) -> Rc<RefCell<Vec<String>>> {
+    let faults = Rc::new(RefCell::new(Vec::new()));
+    let kept = faults.clone();
+    start(world, move |_, builder| async move {
+        let redlock = builder.connect().await.unwrap();
+        while Rc::strong_count(&kept) > 1 {
+            let down = redlock.nodes().into_iter().filter_map(|node| match node.state {
+                NodeState::Down(fault) => Some(fault.to_string()),
+                _ => None,
+            });
+            kept.replace(down.collect());
+            tokio::time::sleep(ms(1_000)).await;
+        }
+    });
+    world.pass(2_000);
+    faults
+}
+
+/// Asserts that a running client asks for no repair of the servers that all others have just forgotten.
+fn assert_wait_is_said_to_end(world: &mut World, faults: Rc<RefCell<Vec<String>>>, seed: u64) {
+    world.pass(10_000);
+    let faults = faults.borrow();
+    let is_right = |fault: &String| fault.contains("ends by itself") && !fault.contains("What to do");
+    assert!(
+        !faults.is_empty() && faults.iter().all(is_right),
+        "seed {seed}: {faults:?}"
+    );
+}
+
 /// Returns when the client first got the lock, from `since` on.
 fn first_grant(world: &World, client: usize, since: u64) -> Option<u64> {
     let ledger = world.ledger.borrow();
@@ -153,6 +185,7 @@ fn a_running_client_locks_again_after_all_sentinels_were_replaced() {
     for seed in 0..SEEDS {
         let mut world = group(seed);
         let running = start_running_client(&mut world);
+        let faults = start_watching(&mut world);
         // A rolling update starts a sentinel before it stops one. The others keep listing the stopped one.
         let mut listed = SENTINELS.to_vec();
         let replacements = [5, 6, 7];
@@ -173,6 +206,7 @@ fn a_running_client_locks_again_after_all_sentinels_were_replaced() {
         for node in replacements {
             start_sentinel(&mut world, node, &replacements);
         }
+        assert_wait_is_said_to_end(&mut world, faults, seed);
         assert_recovers_as_a_new_client(world, running, seed);
     }
 }
@@ -186,6 +220,7 @@ fn a_running_client_locks_again_after_its_cluster_has_shrunk() {
         };
         let mut world = World::new(Rng::with_seed(seed), plan, Rc::default());
         let running = start_running_client(&mut world);
+        let faults = start_watching(&mut world);
         // The removed masters stop before the client can learn from them that they have no slots.
         for shard in 0..SHARDS {
             world.nodes[shard].server.shards = remaining;
@@ -193,6 +228,7 @@ fn a_running_client_locks_again_after_its_cluster_has_shrunk() {
                 stop_for_good(&mut world, shard);
             }
         }
+        assert_wait_is_said_to_end(&mut world, faults, seed);
         assert_recovers_as_a_new_client(world, running, seed);
     }
 }

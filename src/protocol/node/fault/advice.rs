@@ -26,7 +26,7 @@ pub enum Advice {
     #[error(
         "A replaced sentinel counts until the others forget it: only if it is stopped for good, and not just \
          cut off, run SENTINEL RESET NAME on each remaining sentinel, 30 s apart, while all of those are \
-         reachable"
+         reachable. Running clients lock again within a minute of the last reset"
     )]
     ResetSentinels,
     /// Give all sentinels the same address of their master.

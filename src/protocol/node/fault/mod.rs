@@ -10,7 +10,7 @@
 mod advice;
 mod duration;
 mod list_conflict;
-mod permission;
+pub(crate) mod permission;
 pub(crate) mod reason;
 #[cfg(test)]
 mod reason_tests;

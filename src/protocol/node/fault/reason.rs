@@ -11,6 +11,9 @@ use std::sync::Arc;
 use super::{Advice, Fault};
 use crate::protocol::set::poll::Master;
 
+/// Docker and `ssh -L` accept a connection before they know whether a server listens behind their port.
+const FORWARDED_PORT_HINT: &str = "if the port is forwarded (Docker, ssh), check that the server behind it runs, and check its `bind` setting";
+
 /// Why a connection has failed, and what to do about it. Dereferences to the whole message.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Reason(Arc<Details>);
@@ -312,17 +315,39 @@ impl Fault {
         }
     }
 
-    /// Explains a connection without TLS that has failed during its first commands. A TLS port closes such a connection, but so does
-    /// a proxy without a backend.
-    pub(crate) fn during_plain_text_login(self) -> Fault {
+    /// Explains a poll that lacks a majority only because the client remembers more peers than there are (G1).
+    pub(crate) fn while_forgetting_peers(self) -> Fault {
         match self {
             Fault::Disconnected { reason } => {
-                let hint = " during the first commands; if the port is for TLS, write rediss://; if it belongs \
-                            to a proxy, run quorlock doctor";
+                let hint = "; this wait ends by itself within a minute, when this client stops counting the \
+                            servers that the others no longer list";
                 Fault::disconnected(reason.followed_by(hint, &[]))
             }
             other => other,
         }
+    }
+
+    /// Explains a connection without TLS that has failed during its first commands. A forwarded port without a
+    /// server closes such a connection, and so do a TLS port and a proxy that lacks a command.
+    pub(crate) fn during_plain_text_login(self) -> Fault {
+        match self {
+            Fault::Disconnected { reason } => {
+                let hint = format!(
+                    " during the first commands; {FORWARDED_PORT_HINT}; if the port is for TLS, write rediss://; \
+                     a proxy must pass on every command"
+                );
+                Fault::disconnected(reason.followed_by(&hint, &[]))
+            }
+            other => other,
+        }
+    }
+
+    /// Returns the fault of a port that has ended the TLS handshake without an alert.
+    #[allow(dead_code, reason = "only builds with TLS call it")]
+    pub(crate) fn closed_during_handshake() -> Fault {
+        Fault::connection_lost(format!(
+            "the connection was closed during the TLS handshake; {FORWARDED_PORT_HINT}"
+        ))
     }
 }
 

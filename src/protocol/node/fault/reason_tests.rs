@@ -128,6 +128,7 @@ fn wrappers() -> Vec<(Wrapper, Causes)> {
         (|fault| fault.confined_to_master(&Master::at("m", 1)), EXCLUSIVE),
         (|fault| fault.confined_to_master(&announced()), EXCLUSIVE),
         (Fault::during_plain_text_login, EXCLUSIVE),
+        (Fault::while_forgetting_peers, EXCLUSIVE),
     ]
 }
 
