@@ -13,9 +13,9 @@ use std::time::Duration;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    // Only for disposable servers: the page says what the guard needs for a TTL above 30 s.
+    // Only for disposable servers: the page says when to keep the guard on.
     let builder = quorlock::RedlockBuilder::from_env().restart_guard(false);
-    let redlock = builder.ttl(Duration::from_secs(60)).connect().await?;
+    let redlock = builder.guard_window(Duration::from_secs(60)).connect().await?;
 
     let locks = locks::Locks {
         redlock: redlock.clone(),

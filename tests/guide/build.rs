@@ -12,6 +12,11 @@ const WORK: &str = "super::work().await.unwrap()";
 const PRINTS_TOKEN: &str = r#"|lease| println!("token {:?}", lease.fencing_token())"#;
 const ASYNC_WORK: Replacement = (PRINTS_TOKEN, "|_| super::work().await.unwrap()");
 const ONE_SERVER: Replacement = (r#""redis://localhost""#, "super::url().as_str()");
+/// The page sets the window only above the default.
+const WINDOW_OF_A_PORT: Replacement = (
+    ".guard_window(LONGEST)",
+    ".guard_window(longest.max(Duration::from_secs(30)))",
+);
 
 fn main() {
     functions(
@@ -80,7 +85,7 @@ fn main() {
                 "new_client(url: &str)",
                 "new_client(url: &str, longest: Duration)",
             ),
-            (".ttl(LONGEST)", ".ttl(longest)"),
+            WINDOW_OF_A_PORT,
             (
                 "sleep(Duration::from_secs(1)).await, // one round",
                 "SCHEDULER.get().step().await, //",
@@ -100,7 +105,7 @@ fn main() {
             ("quorlock::Redlock::builder()", "nodes"),
             (".urls([url])", ""),
             (".own_thread(true)", ""),
-            (".ttl(LONGEST)", ".ttl(longest)"),
+            WINDOW_OF_A_PORT,
             (".restart_guard(false)", ".restart_guard(has_guard)"),
             ("/// Covers", "// Covers"),
         ],

@@ -48,13 +48,7 @@ async fn work_for(time: Duration) -> anyhow::Result<()> {
 /// Returns the map of another process, whose client has the restart guard.
 async fn locks_on(mock: &Mock) -> Locks {
     Locks {
-        redlock: mock
-            .builder()
-            .ttl(LONGEST)
-            .guard_window(LONGEST)
-            .connect()
-            .await
-            .unwrap(),
+        redlock: mock.builder().guard_window(LONGEST).connect().await.unwrap(),
         leases: Mutex::default(),
     }
 }
@@ -170,17 +164,25 @@ async fn a_ported_holder_blocks_its_lock_for_the_ttl_unless_it_is_dropped() {
 async fn with_the_guard_a_port_pauses_for_its_longest_ttl() {
     for (ttl, seconds) in [(10 * SECOND, 35), (5 * MINUTE, 305)] {
         let mock = Mock::new();
-        let redlock = port::client(mock.builder().guard_window(ttl.max(TTL)), ttl, true);
+        let redlock = port::client(mock.builder(), ttl, true);
         time_to_lock(&redlock, "first", ttl).await;
         mock.restart_all();
         assert_eq!(time_to_lock(&redlock, "job", ttl).await.as_secs(), seconds);
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_request_without_a_ttl_gets_the_default_from_the_builder_of_a_port() {
+    let mock = Mock::new();
+    let redlock = port::client(mock.builder(), 90 * MINUTE, false);
+    let lease = redlock.lock("job").await.unwrap();
+    assert!(lease.remaining() <= TTL, "{:?}", lease.remaining());
+}
+
 #[tokio::test]
 async fn with_the_guard_a_new_prefix_grants_no_locks_at_first() {
     let testbed = Testbed::start(1).await.unwrap();
-    let builder = Redlock::builder().urls(testbed.urls()).guard_window(LONGEST);
+    let builder = Redlock::builder().urls(testbed.urls());
     let redlock = port::client(builder, LONGEST, true);
     common::all_up(&redlock).await;
     let error = redlock.lock("job").try_acquire().await.unwrap_err();
@@ -392,13 +394,14 @@ async fn old_and_new_processes_exclude_each_other() {
     assert!(!sweep(&redlock, work_for(SECOND)).await.unwrap());
 }
 
-/// Blocks its thread until the server has renewed `key`, whose TTL must be within the guard window.
+/// Blocks its thread until the server has renewed `key`, which must expire within `key_ttl`.
 #[tokio::main(flavor = "current_thread")]
-async fn block_until_renewed(url: &str, key: &str) {
+async fn block_until_renewed(url: &str, key: &str, key_ttl: Duration) {
+    let limit = i64::try_from(key_ttl.as_millis()).unwrap();
     let last_ttl = Cell::new(i64::MAX);
     common::within(2 * MINUTE, "the key is renewed", async || {
         let ttl: i64 = common::ask(url, &[b"PTTL", key.as_bytes()]).await.unwrap();
-        assert!((0..=30_000).contains(&ttl), "{key} has a PTTL of {ttl}");
+        assert!((0..=limit).contains(&ttl), "{key} has a PTTL of {ttl}");
         ttl > last_ttl.replace(ttl)
     })
     .await;
@@ -413,8 +416,8 @@ async fn ported_locks_are_renewed_while_work_blocks_the_only_worker() {
     let lease = redlock.lock("from-rslock").ttl(3 * MINUTE).await.unwrap();
     let blocking_work = async {
         std::thread::scope(|threads| {
-            threads.spawn(|| block_until_renewed(&url, "from-rslock"));
-            threads.spawn(|| block_until_renewed(&url, "sweep"));
+            threads.spawn(|| block_until_renewed(&url, "from-rslock", 3 * MINUTE));
+            threads.spawn(|| block_until_renewed(&url, "sweep", TTL));
         });
         Ok(())
     };

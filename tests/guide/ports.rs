@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorlock::mock::Mock;
 use quorlock::testbed::Testbed;
-use quorlock::{CredentialsProvider, MAX_RESOURCES, NodeConfig, Redlock, RunError};
+use quorlock::{CredentialsProvider, Lease, MAX_RESOURCES, NodeConfig, Redlock, RunError};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -79,6 +79,38 @@ async fn a_long_ttl_needs_its_window_even_without_the_restart_guard() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("guard window"), "{error}");
+}
+
+const TTL_OF_MINUTES: Duration = Duration::from_secs(300);
+
+/// Takes a lock as "A TTL of minutes" says, with a client that has no settings.
+async fn lock_for_minutes(mock: &Mock) -> Lease {
+    const T: Duration = TTL_OF_MINUTES;
+    assert_on_page("A TTL of minutes", "ttl(T).max_hold(T)");
+    let redlock = mock.connect().await.unwrap();
+    redlock.lock("job").ttl(T).max_hold(T).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ttl_of_minutes_needs_no_window_and_ends_a_holder_that_hangs() {
+    let mock = Mock::new();
+    let lease = lock_for_minutes(&mock).await;
+    sleep(TTL_OF_MINUTES - 5 * SECOND).await;
+    assert!(lease.is_held());
+    sleep(6 * SECOND).await;
+    assert!(!lease.is_held() && !mock.is_held("job"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_ends_a_lease_of_minutes_whose_keys_stay_until_it_is_dropped() {
+    let mock = Mock::new();
+    let lease = lock_for_minutes(&mock).await;
+    outage_of_32_seconds(&mock).await;
+    sleep(200 * SECOND).await;
+    assert!(!lease.is_held() && mock.is_held("job"));
+    drop(lease);
+    sleep(SECOND).await;
+    assert!(!mock.is_held("job"));
 }
 
 #[tokio::test(start_paused = true)]
