@@ -170,8 +170,8 @@ fn main() {
         &[(
             "readme",
             &[(
-                r#"println!("paid, with the fencing token {token:?}")"#,
-                "assert!(token.is_some()); super::work().await?",
+                r#"println!("paid, with the fencing token {token}")"#,
+                "assert_eq!(token.to_string().len(), 16); super::work().await?",
             )],
         )],
     );
