@@ -45,6 +45,12 @@ impl End {
         }
     }
 
+    /// Returns whether the child process died of SIGINT or SIGQUIT while it had the terminal. The user has then
+    /// stopped it with a key, and the calling shell reports that.
+    pub(crate) fn is_from_terminal(self) -> bool {
+        matches!(self, End::Interrupt { is_for_group, .. } if is_for_group)
+    }
+
     /// Returns the exit code as a shell reports it.
     pub(crate) fn code(self) -> u8 {
         match self {

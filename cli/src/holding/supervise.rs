@@ -203,7 +203,9 @@ impl Supervision<'_> {
                 Decision::Release(ended) => {
                     let end = job.finish(ended);
                     // Not earlier, because a stop for all processes can end the command before this process reads it.
-                    if let Some(number) = self.facts(command, &wakeup, job, signals).unexpected_signal() {
+                    if let Some(number) = self.facts(command, &wakeup, job, signals).unexpected_signal()
+                        && !end.is_from_terminal()
+                    {
                         self.report_fatal_signal(number);
                     }
                     name_survivors(job, ended, lease.resource(), self.report);
