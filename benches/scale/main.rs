@@ -1,6 +1,7 @@
 //! How the cost of one node grows with a fleet: with its idle clients, and with the waiters for one name.
+//! Also whether a distant semaphore keeps up with its calls.
 //!
-//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters] [--json FILE]`. It needs Linux, and takes about four
+//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters|permits] [--json FILE]`. It needs Linux, and takes about four
 //! minutes. `docs/reference/benchmarks/README.md` has the results.
 //!
 //! Each row has servers of its own. Light rows run at the same time, and a row that can saturate a core runs alone.
@@ -13,6 +14,7 @@ mod common;
 mod clients;
 mod idle;
 mod meter;
+mod permits;
 mod waiters;
 
 use std::time::Duration;
@@ -24,7 +26,7 @@ use common::report::{Report, Row, caveat};
 use common::{Outcome, info};
 use idle::Setup;
 
-const PARTS: [&str; 2] = ["idle", "waiters"];
+const PARTS: [&str; 3] = ["idle", "waiters", "permits"];
 /// The numbers of clients, in groups that run at the same time.
 const IDLE: &[&[(Setup, usize)]] = &[
     &[(Setup::Defaults, 1_000)],
@@ -38,6 +40,7 @@ const IDLE: &[&[(Setup, usize)]] = &[
     ],
 ];
 const WAITERS: &[&[usize]] = &[&[8, 64, 256], &[1_000]];
+const CLIENTS_OF_SEMAPHORE: [usize; 2] = [1, 4];
 
 #[derive(Clone, Copy)]
 struct Times {
@@ -99,6 +102,12 @@ async fn main() -> Outcome {
         }
         report.table("a waiter behind a long hold", "waiters", waiting);
         report.table("a grant among waiters", "waiters", granted);
+    }
+    if runs("permits") {
+        let measurements = CLIENTS_OF_SEMAPHORE.map(|count| permits::measure(count, times));
+        let rows = try_join_all(measurements).await?.into_iter();
+        let rows = rows.map(|measured| measured.into_row(&mut report)).collect();
+        report.table("a distant semaphore after a burst", "clients", rows);
     }
     let figures = report.finish();
     if let Some(file) = value_of("--json") {
