@@ -34,7 +34,7 @@ impl Redlock {
     /// Each permit has one holder, under the same [assumptions](crate::docs::guarantees#the-assumptions) as a lock. Tokens rise
     /// across all leases of a name, but two permits that may be held together can have equal tokens.
     ///
-    /// A client's waiting tasks get one permit in each round trip, so short holds on distant nodes leave permits idle. A node
+    /// A permit is in use for its hold and one round trip to the nodes, so allow for both when you choose the limit. A node
     /// that is out of memory does not renew a permit, and does not release one while other permits are held.
     #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {

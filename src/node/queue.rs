@@ -112,6 +112,9 @@ pub(crate) struct ParkedGrant {
 const HEAD_START_DIGITS: u64 = 999;
 
 impl Entry {
+    /// The latest arrival that the nodes can read. It is later than that of any task.
+    pub(crate) const LATEST_ARRIVAL: u64 = 9_999_999_999_999_999;
+
     /// Returns the arrival of a task that began to wait at `began`, in microseconds.
     pub(crate) fn arrival(began: u64, head_start: Duration) -> u64 {
         if head_start.is_zero() {

@@ -57,7 +57,7 @@ impl AcquireCall {
         let mut wanted = plan.permit.filter(|permit| *permit < limit);
         let mut skipped = 0;
         loop {
-            let search = self.queues.search(&self.queue_id, wanted);
+            let search = self.queues.search(&self.queue_id, wanted, plan.queue.is_some());
             let permit = Some(search.permit);
             let outcome = match self.run_logged_attempt(self.new_owner(permit), plan.queue).await {
                 Err(failure) => Box::pin(self.retry_if_transient(failure, permit, plan)).await,

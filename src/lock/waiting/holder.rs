@@ -66,9 +66,10 @@ impl LocalQueues {
     }
 
     /// Records that a search asks for the `wanted` permit, or else for one that is probably free (B9).
-    pub(crate) fn search(&self, id: &QueueId, wanted: Option<u16>) -> Search {
+    pub(crate) fn search(&self, id: &QueueId, wanted: Option<u16>, can_wait: bool) -> Search {
         let shared = self.get_or_create(id);
-        let permit = shared.update(|state, now| state.queue.begin_search(wanted, fastrand::u16(..), now));
+        let permit =
+            shared.update(|state, now| state.queue.begin_search(wanted, can_wait, fastrand::u16(..), now));
         Search { shared, permit }
     }
 }

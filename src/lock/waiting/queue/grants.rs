@@ -28,6 +28,10 @@ pub(super) struct Grants {
     last_number: u64,
     /// The permits that searches are asking for (B9), each with the time after which its search counts as not being polled.
     searched: Vec<(u16, Instant)>,
+    /// The permits that this client has released, and has not asked for since. The latest is last.
+    released: Vec<u16>,
+    /// The permit that this client leaves free for outsiders, and until when (B14).
+    gap: Option<(u16, Instant)>,
 }
 
 impl Grants {
@@ -81,7 +85,36 @@ impl Grants {
         unused.unwrap_or(start % limit)
     }
 
+    /// Returns a permit that is probably free. The best guess is the permit that this client has released last,
+    /// because other clients have had the least time to take that one.
+    pub(super) fn guess(&self, random: u16, limit: u16, now: Instant) -> u16 {
+        let mut released = self.released.iter().rev().copied();
+        let latest = released.find(|permit| !self.is_set_aside(*permit, now));
+        self.unused(latest.unwrap_or(random), limit, now)
+    }
+
+    pub(super) fn remember_release(&mut self, permit: u16) {
+        self.released.retain(|other| *other != permit);
+        self.released.push(permit);
+    }
+
+    /// Returns whether a task asks for this permit, or the permit is left free for outsiders.
+    pub(super) fn is_set_aside(&self, permit: u16, now: Instant) -> bool {
+        let mut set_aside = self.searched.iter().chain(&self.gap);
+        set_aside.any(|(other, until)| *other == permit && *until > now)
+    }
+
+    /// Counts the permit of the grant with this number as in use until `end`, even after its release.
+    pub(super) fn leave_free(&mut self, number: u64, end: Instant) {
+        self.gap = self.get_mut(number).map(|grant| (grant.permit, end));
+    }
+
+    pub(super) fn gap_end(&self, now: Instant) -> Option<Instant> {
+        self.gap.map(|(_, end)| end).filter(|end| *end > now)
+    }
+
     pub(super) fn begin_search(&mut self, permit: u16, until: Instant) {
+        self.released.retain(|other| *other != permit);
         self.searched.push((permit, until));
     }
 
@@ -95,10 +128,11 @@ impl Grants {
         }
     }
 
-    /// Returns the permits that tasks hold or ask for, and until when.
+    /// Returns the permits that tasks hold, ask for or leave free, and until when.
     fn in_use(&self, now: Instant) -> impl Iterator<Item = (u16, Instant)> {
         let held = self.all.iter().map(|(_, grant)| (grant.permit, grant.until));
         held.chain(self.searched.iter().copied())
+            .chain(self.gap)
             .filter(move |(_, until)| *until > now)
     }
 }

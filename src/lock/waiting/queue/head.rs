@@ -17,7 +17,7 @@ pub(super) enum HeadState {
     Asleep,
     /// The head's attempt has been due since this time, but its future has not been polled yet.
     Woken(Instant),
-    /// This task's attempt has been in flight since this time. The queue waits for only one attempt at a time, even for a semaphore.
+    /// This task's attempt has been in flight since this time. The queue does not wait for the attempts of followers.
     Asking(Position, Instant),
 }
 

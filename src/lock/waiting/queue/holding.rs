@@ -65,7 +65,8 @@ impl LocalQueue {
         if !self.is_unused() || self.has_seen_others() {
             self.patience.hold_ended(hold_and_handover);
         }
-        self.others = if self.has_seen_others() || now >= since + LONG_HOLD {
+        let has_seen_others = self.has_seen_others();
+        self.others = if has_seen_others || now >= since + LONG_HOLD {
             OtherWaiters::Possible
         } else {
             OtherWaiters::Unlikely
@@ -78,6 +79,11 @@ impl LocalQueue {
         let has_many_contenders = self.schedule.has_many_contenders();
         if has_many_contenders {
             gap_end += self.draw_contention_delay(now);
+        }
+        if leaves_gap && self.has_several_permits() {
+            self.leave_permit_free(holder, gap_end);
+            // The line need not pause, unless the nodes must keep their queue from taking the permit (B14).
+            leaves_gap = has_seen_others;
         }
         self.choose_head(now);
         let change = match self.waiters.head() {
@@ -104,7 +110,11 @@ impl LocalQueue {
         let Some(holder) = self.grants.remove(holder) else {
             return;
         };
-        self.schedule.released(holder.permit, now);
+        if self.has_several_permits() {
+            self.pass_permit_on(holder.permit, now);
+        } else {
+            self.schedule.released(holder.permit, now);
+        }
         // If the holder still has an entry, no release has removed it: the lease was detached, or its key stays for the minimum hold.
         self.remove_entries_of_holders(holder.entry);
     }

@@ -1,6 +1,6 @@
 //! One client's waiters for one lock, as a state machine without I/O and without a clock.
 //!
-//! The first task in line, the *head*, sends requests for all tasks, and this queue decides when. Only admitted readers (B8) and tasks whose
+//! The first task in line, the *head*, sends requests for all tasks, and this queue decides when. Only its followers (B8, B13) and tasks whose
 //! time is up ask beside the head. The head is the oldest task, unless that task is *skipped* because its future is not polled (W1), or
 //! *passed over* because it is about to be cancelled (O7). Each node has a queue of its own, with one *entry* for each waiting client.
 //! This queue keeps the client's entry in step with the head.
@@ -20,6 +20,7 @@
 //! | `sweeps.rs` | which attempts drop the entries of dead clients |
 //! | `contenders.rs` | how many clients wait, if the nodes keep no queue |
 //! | `readers.rs` | the readers that have piled up behind a writer |
+//! | `permits.rs` | which task asks for a permit that this client has released |
 //! | `refusal.rs` | what a failed attempt shows |
 //! | `waiters.rs`, `grants.rs` | the tasks that wait, and those that hold |
 
@@ -31,6 +32,7 @@ mod head;
 mod holding;
 mod outsiders;
 mod parking;
+mod permits;
 mod readers;
 mod refusal;
 mod schedule;
@@ -122,7 +124,10 @@ pub(super) struct LocalQueue {
     others: OtherWaiters,
     /// When to ask the nodes whether the waiter that this client has woken has missed its turn (W6).
     check_at: Option<Instant>,
+    /// Until when new tasks join the line even if it is empty, because other clients may be waiting.
     lingers_until: Option<Instant>,
+    /// Until when the queue lives even without tasks, to remember the gaps that a semaphore leaves (B14).
+    lives_until: Option<Instant>,
     messages: Vec<Message>,
 }
 
@@ -156,6 +161,7 @@ impl LocalQueue {
             others: OtherWaiters::Unlikely,
             check_at: None,
             lingers_until: None,
+            lives_until: None,
             messages: Vec::new(),
         }
     }
@@ -194,6 +200,10 @@ impl LocalQueue {
             Some(Role::FollowsReader(arrival)) => {
                 self.waiters.set_role(position, Role::BesideHead);
                 return Some(self.attempt_without_entry(arrival));
+            }
+            Some(Role::FollowsHolder(permit)) => {
+                self.waiters.set_role(position, Role::BesideHead);
+                return Some(self.attempt_of_follower(permit));
             }
             Some(Role::Absent) => self.waiters.set_role(position, Role::InLine),
             _ => {}
@@ -301,6 +311,10 @@ impl LocalQueue {
         }
         self.draw_contention_delay(now);
         self.schedule.refused(refusal, delays, now);
+        // Nothing announces the end of a gap.
+        if let Some(end) = self.grants.gap_end(now) {
+            self.schedule.ask_by(end);
+        }
         if refusal.is_backup() || matches!(refusal.cause, Cause::Holder) {
             // No separate check is needed: either the lock has a holder again, or the head is a backup, which asks when the turn is over
             // (W5).
@@ -333,6 +347,8 @@ impl LocalQueue {
     /// Removes a task that has got the lock (`is_served`), has given up, or was cancelled.
     pub(super) fn leave(&mut self, position: Position, is_served: bool, now: Instant) {
         self.correct_entry_if_overdue(position);
+        let was_follower =
+            self.has_several_permits() && self.waiters.role(position) == Some(Role::BesideHead);
         self.waiters.leave(position);
         if is_served {
             self.patience.queue_moved(now);
@@ -341,7 +357,7 @@ impl LocalQueue {
         if self.is_unused() {
             self.readers.last_reader_left();
         }
-        if is_served || self.entry.has_arrival(position.arrival) {
+        if (is_served && !was_follower) || self.entry.has_arrival(position.arrival) {
             // The next task does not inherit the turn, because another client's task may have waited longer.
             self.schedule.end_turn();
         }
@@ -360,9 +376,24 @@ impl LocalQueue {
         }
     }
 
-    /// Returns the semaphore permit to ask for: the `wanted` permit, or else a permit that no local task holds or asks for, if any (B9).
-    pub(super) fn begin_search(&mut self, wanted: Option<u16>, random: u16, now: Instant) -> u16 {
-        let permit = wanted.unwrap_or_else(|| self.grants.unused(random, self.limit(), now));
+    /// Returns the semaphore permit to ask for: the `wanted` permit, or else one that is probably free (B9).
+    ///
+    /// The nodes suggest the same permit to all tasks, so a task that `can_wait` passes over a permit that
+    /// another task asks for. A task that cannot wait must not miss the last free permit.
+    pub(super) fn begin_search(
+        &mut self,
+        wanted: Option<u16>,
+        can_wait: bool,
+        random: u16,
+        now: Instant,
+    ) -> u16 {
+        let permit = match wanted {
+            Some(permit) if can_wait && self.grants.is_set_aside(permit, now) => {
+                self.grants.unused(permit, self.limit(), now)
+            }
+            Some(permit) => permit,
+            None => self.grants.guess(random, self.limit(), now),
+        };
         self.grants.begin_search(permit, now + self.id.request_timeout);
         permit
     }
@@ -383,7 +414,13 @@ impl LocalQueue {
     /// Records that the announcement of a release has reached subscribers of the lock's channel, who may be waiting (W8).
     pub(super) fn release_was_heard(&mut self, now: Instant) {
         self.outsiders.release_was_heard();
-        self.lingers_until = self.lingers_until.max(Some(now + LINGER));
+        // The holders of a semaphore's other permits subscribe, too, so subscribers are no reason to queue (B14).
+        let until = if self.has_several_permits() {
+            &mut self.lives_until
+        } else {
+            &mut self.lingers_until
+        };
+        *until = (*until).max(Some(now + LINGER));
     }
 
     pub(super) fn woken(&mut self, node: usize, wake_up: WakeUp, now: Instant) {
@@ -464,6 +501,7 @@ impl LocalQueue {
             self.readers.needed_until(now),
             self.check_at,
             self.lingers_until,
+            self.lives_until,
             self.grants.next_leave(),
             self.outsiders.next_timeout(),
         ]
@@ -476,6 +514,7 @@ impl LocalQueue {
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         self.outsiders.handle_timeout(now);
         self.lingers_until.take_if(|until| *until <= now);
+        self.lives_until.take_if(|until| *until <= now);
         if self.check_at.take_if(|at| *at <= now).is_some() {
             self.messages.push(Message::ChangeQueue(QueueChange::Check));
         }

@@ -65,6 +65,8 @@ pub(super) enum Role {
     Absent,
     /// A reader that may ask at once, because the reader with this arrival has got the lock (B8).
     FollowsReader(u64),
+    /// A task that may ask at once for this permit, which a task of its client has released (B13).
+    FollowsHolder(u16),
     /// The task's attempt is in flight, and the others do not wait for it.
     BesideHead,
     /// As `BesideHead`, for a head that was skipped. Its attempt has an entry.
@@ -137,6 +139,11 @@ impl Waiters {
 
     pub(super) fn head(&self) -> Option<Position> {
         self.head
+    }
+
+    /// Returns the second task in line.
+    pub(super) fn behind_head(&self) -> Option<Position> {
+        self.behind_head.front().copied()
     }
 
     /// Passes over the tasks that are about to be cancelled, and gives their places back to those that have

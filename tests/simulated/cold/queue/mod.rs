@@ -10,6 +10,7 @@
 //! | `cost.rs` | messages for a grant |
 //! | `loads.rs` | scripts and commands for a grant, with many names |
 //! | `idle.rs` | how long a free lock idles under faults |
+//! | `permits.rs` | calls do not wait beside free permits, and busy clients leave a light one its permits |
 //! | `order.rs` | the order of grants |
 //! | `head_start.rs` | the order with head starts |
 //! | `watchers.rs` | clients that only wait for a release |
@@ -28,6 +29,7 @@ mod loads;
 mod missing;
 mod order;
 mod parked;
+mod permits;
 mod room;
 mod sweeps;
 mod watchers;

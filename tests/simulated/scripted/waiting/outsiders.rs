@@ -5,6 +5,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::crowd::{asked, new_client, servers};
+use crate::node_model::Trouble;
 use crate::scripted::nodes::ms;
 use crate::scripted::runs::reseed;
 
@@ -62,5 +63,32 @@ async fn release_that_wakes_nobody_is_noticed() {
         servers[0].with_keyspace(|keyspace| keyspace.execute(&["DEL", KEY]));
         servers[0].say(KEY, Announcement::Release(lease.owner(), FREE));
         drop(timeout(ms(within), waiting).await.unwrap().unwrap().unwrap());
+    }
+}
+
+/// The busy tasks are as many as the permits, so they are never refused, and each takes its own permit again.
+#[tokio::test(start_paused = true)]
+async fn busy_holders_of_all_permits_leave_one_to_a_waiter_without_an_entry() {
+    const PERMITS: usize = 4;
+    for clients in [1, 2, PERMITS] {
+        reseed(1);
+        let (servers, mut busy) = (servers(1), JoinSet::new());
+        servers[0].with_keyspace(|keyspace| keyspace.trouble = Trouble::ForbiddenKeys("#queue#views"));
+        let holders = Vec::from_iter((0..clients).map(|_| new_client(&servers)));
+        for holder in holders.iter().cycle().take(PERMITS) {
+            let request = holder.semaphore("job", PERMITS);
+            busy.spawn(async move {
+                loop {
+                    let lease = request.clone().acquire().await.unwrap();
+                    sleep(ms(50)).await;
+                    drop(lease);
+                }
+            });
+            sleep(ms(100)).await;
+        }
+        sleep(ms(1_000)).await;
+        let waiting = new_client(&servers).semaphore("job", PERMITS).acquire();
+        let granted = timeout(ms(1_000), waiting).await;
+        assert!(matches!(granted, Ok(Ok(_))), "{clients} clients: {granted:?}");
     }
 }
