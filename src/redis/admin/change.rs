@@ -215,7 +215,7 @@ impl NodeHandle {
     ) -> Result<(), Fault> {
         // Some services refuse `INFO` in a script.
         let info = self.pipeline.ask_one(resp::command(&["INFO", "memory"])).await?;
-        let info = Info::read(info.as_str().unwrap_or_default());
+        let info = Info::of(&info).unwrap_or_default();
         let may_evict = info.text("maxmemory_policy") != Some("noeviction");
         let mut keys = Vec::new();
         let mut arguments = vec![u8::from(may_evict).to_string()];

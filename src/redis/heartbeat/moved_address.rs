@@ -171,6 +171,6 @@ async fn has_run_replicaof(connection: &mut Connection) -> bool {
     let Ok(reply) = connection.ask(resp::command(&["INFO", "commandstats"])).await else {
         return false;
     };
-    let stats = Info::read(reply.as_str().unwrap_or_default());
+    let stats = Info::of(&reply).unwrap_or_default();
     stats.text("cmdstat_replicaof").is_some() || stats.text("cmdstat_slaveof").is_some()
 }

@@ -145,7 +145,7 @@ impl Registration {
             ];
             match pipeline.ask(link, &commands).await {
                 Ok(mut replies) => {
-                    let info = Info::read(replies.first().and_then(Value::as_str).unwrap_or_default());
+                    let info = replies.first().and_then(Info::of).unwrap_or_default();
                     if !has_sections || info.has_heartbeat_sections() {
                         break (info, replies.pop().unwrap_or(Value::Nil));
                     }

@@ -3,6 +3,7 @@
 //! A command is an array of bulk strings, called *words* here. The decoder is strict, and limits the size, the number
 //! of entries and the nesting of a reply, so that a faulty server cannot exhaust the client's memory or stack.
 
+use std::borrow::Cow;
 use std::fmt::NumBuffer;
 
 use smallvec::SmallVec;
@@ -21,6 +22,10 @@ const MAX_REPLY_BYTES: usize = 2 * MAX_STRING_BYTES;
 const MAX_ENTRIES: usize = 65_536;
 /// The limit for the nesting of lists. `CLUSTER SLOTS` has four levels.
 const MAX_DEPTH: usize = 5;
+
+/// Of the replies that are a single string, only `INFO` grows beyond the limit on a working server.
+const LONG_STRING: &str = "a string of over 1 MiB. If the server's INFO is that long, because scripts have returned many \
+                           different errors, run CONFIG RESETSTAT there";
 
 /// A reply, or an entry of one.
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
@@ -43,6 +48,14 @@ impl Value {
     pub(crate) fn as_str(&self) -> Option<&str> {
         match self {
             Value::Text(text) => std::str::from_utf8(text).ok(),
+            _ => None,
+        }
+    }
+
+    /// As `as_str`, but replaces the bytes that are not UTF-8.
+    pub(crate) fn to_str_lossy(&self) -> Option<Cow<'_, str>> {
+        match self {
+            Value::Text(text) => Some(String::from_utf8_lossy(text)),
             _ => None,
         }
     }
@@ -244,8 +257,10 @@ impl<'a> Decoder<'a> {
             b'+' => Ok(Value::Text(SmallVec::from(self.line()?))),
             b'-' => Ok(Value::Error(String::from_utf8_lossy(self.line()?).into_owned())),
             b':' => Ok(Value::Integer(self.number()?)),
-            b'$' => match self.length(MAX_STRING_BYTES)? {
-                Some(length) => self.text(length),
+            b'$' => match self.length(usize::MAX)? {
+                Some(length) if length <= MAX_STRING_BYTES => self.text(length),
+                Some(_) if depth == 0 => Err(DecodeError::Invalid(LONG_STRING)),
+                Some(_) => Err(DecodeError::Invalid("a string of over 1 MiB in a list")),
                 None => Ok(Value::Nil),
             },
             b'*' if depth == MAX_DEPTH => Err(DecodeError::Invalid("lists that are nested too deep")),

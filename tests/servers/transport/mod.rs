@@ -5,6 +5,7 @@ mod connections;
 mod credentials;
 mod digests;
 mod faults;
+mod info;
 mod late;
 mod lazy;
 mod metrics;

@@ -51,8 +51,7 @@ pub(crate) fn store_master_record(
         incarnation,
         run_id: server.run_id.clone(),
         replication_id: server.id.clone(),
-        cluster_epoch: cluster_info
-            .and_then(|reply| Info::read(reply.as_str()?).number("cluster_current_epoch")),
+        cluster_epoch: cluster_info.and_then(|reply| Info::of(reply)?.number("cluster_current_epoch")),
     };
     let key = format!("{prefix}{MASTER_SUFFIX}");
     resp::command(&["SET", &key, &record.to_string()])
@@ -240,7 +239,7 @@ async fn read(connection: &mut Connection, endpoint: &Endpoint) -> Result<Stored
 
 pub(crate) async fn read_info(connection: &mut Connection) -> Result<Info, Fault> {
     let reply = connection.ask(resp::command(&["INFO"])).await?;
-    Ok(Info::read(reply.as_str().unwrap_or_default()))
+    Ok(Info::of(&reply).unwrap_or_default())
 }
 
 async fn read_time(connection: &mut Connection) -> Result<i64, Fault> {

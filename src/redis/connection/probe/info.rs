@@ -3,11 +3,21 @@
 
 use std::time::Duration;
 
+use crate::redis::wire::resp::Value;
+
 /// The fields of an `INFO`, by name. Each heartbeat reads a few of some 200, so they are searched and not indexed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Info(String);
 
 impl Info {
+    /// Reads a reply. `None` if it is no string.
+    ///
+    /// The reply need not be UTF-8: the server counts errors by their first word, which any program's script
+    /// can choose.
+    pub(crate) fn of(reply: &Value) -> Option<Info> {
+        reply.to_str_lossy().map(|text| Info::read(&text))
+    }
+
     pub(crate) fn read(text: &str) -> Info {
         Info(format!("\n{text}"))
     }
