@@ -278,7 +278,7 @@ impl Peer {
         if is_refusal
             && let Ok(Ok(info)) = self.last_reply(vec![resp::command(&["INFO", "cluster"])]).await
             && info
-                .as_str()
+                .to_str_lossy()
                 .is_some_and(|info| info.contains("cluster_enabled:1"))
         {
             return self.refused("CLUSTER SLOTS");
@@ -334,14 +334,17 @@ fn parse_sentinel(replies: &[Value], sentinel: &str) -> Option<Answer> {
 }
 
 /// Reads from the reply to `SENTINEL MASTER` what the sentinel knows of the server at this address. `None`
-/// before its first `INFO` of that server, and while it leads a failover: `state` then describes the old master.
+/// before its first `INFO` of that server, if the age of that `INFO` is unknown, and while the sentinel leads a
+/// failover: `state` then describes the old master.
 fn parse_last_info(state: &Value, host: &str, port: &str) -> Option<LastInfo> {
     if state.field("ip")? != host || state.field("port")? != port {
         return None;
     }
+    // A sentinel that serves a cache always reports 0, although its run ID may be seconds old.
+    let age = state.field("info-refresh")?.parse().ok().filter(|age| *age > 0)?;
     Some(LastInfo {
         run_id: state.field("runid").filter(|id| !id.is_empty())?.into(),
-        age: Duration::from_millis(state.field("info-refresh")?.parse().ok()?),
+        age: Duration::from_millis(age),
     })
 }
 

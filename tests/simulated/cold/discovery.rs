@@ -55,6 +55,7 @@ fn start_sentinel(world: &mut World, node: usize, group: &[usize]) {
         master: Some(MASTER),
         master_run_id: world.nodes[MASTER].server.run_id,
         last_info_at: None,
+        is_cached: false,
     });
 }
 
@@ -248,6 +249,7 @@ fn a_sentinel_that_has_forgotten_the_others_captures_no_running_client() {
             master: Some(STRANGER),
             master_run_id: world.nodes[STRANGER].server.run_id,
             last_info_at: None,
+            is_cached: false,
         };
         world.pass(100_000);
         assert!(
@@ -293,6 +295,8 @@ fn a_server_that_the_sentinels_do_not_monitor_grants_nothing() {
     for seed in 0..2 * SEEDS {
         let mut world = group(seed);
         let is_young = seed % 2 == 1;
+        // A sentinel that abstains does not outvote the others.
+        sentinel_at(&mut world, SENTINELS[0]).is_cached = seed >= SEEDS;
         let pause = world.rng.u64(..10_000);
         world.pass(pause);
         if is_young {
@@ -326,6 +330,28 @@ fn a_restarted_master_is_used_while_its_sentinels_report_the_old_run_id() {
         world.pass(GUARD);
         assert!(
             first_grant(&world, running, restarted + 1_000).is_some(),
+            "seed {seed}"
+        );
+        assert_one_holder(world, seed);
+    }
+}
+
+#[test]
+fn a_restarted_master_is_used_while_sentinels_serve_the_old_run_id_from_a_cache() {
+    for seed in 0..SEEDS {
+        let mut world = group(seed);
+        for node in SENTINELS {
+            sentinel_at(&mut world, node).is_cached = true;
+        }
+        let running = start_running_client(&mut world);
+        restart(&mut world, MASTER);
+        let restarted = world.now;
+        world.pass(10_000);
+        let (connected, _) = connect(&mut world, |_| {});
+        assert!(connected.is_ok(), "seed {seed}: {connected:?}");
+        world.pass(GUARD);
+        assert!(
+            first_grant(&world, running, restarted + 10_000).is_some(),
             "seed {seed}"
         );
         assert_one_holder(world, seed);

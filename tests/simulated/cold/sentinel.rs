@@ -20,6 +20,8 @@ pub(super) struct Sentinel {
     pub(super) master_run_id: u64,
     /// If the sentinel lags: when it has read that `INFO`, in microseconds of its clock.
     pub(super) last_info_at: Option<i64>,
+    /// Whether the sentinel serves a cache, and reports 0 as the age of that `INFO`.
+    pub(super) is_cached: bool,
 }
 
 /// Returns the URL of a group, with one sentinel's address.
@@ -39,6 +41,7 @@ impl Sentinel {
         match subcommand {
             b"MASTER" => {
                 let info_age = self.last_info_at.map_or(now % INFO_PERIOD, |at| now - at);
+                let info_age = if self.is_cached { 0 } else { info_age };
                 let fields = [
                     ("runid", format!("{:040x}", self.master_run_id)),
                     ("info-refresh", (info_age / 1_000).to_string()),
