@@ -21,6 +21,7 @@ use crate::protocol::set::poll::Count;
 use crate::redis::admin::counters::used_cells;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::connection::link::identify;
+use crate::redis::connection::one_master::OneMaster;
 use crate::redis::connection::probe::has_sharded_channels;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::servers_behind::several_servers;
@@ -137,10 +138,10 @@ async fn examine_one(
                 poll.count().map(|count| DiscoveryFacts { count, failures }),
             )
         }
-        None => (
-            Route::to(node, addresses.choose(found.clone()).await?, None).await?,
-            None,
-        ),
+        None => {
+            let route = Route::to(node, addresses.choose(found.clone()).await?, None).await?;
+            (OneMaster::default().choose(route, &addresses).await?, None)
+        }
     };
     let database = route.config.database.unwrap_or(0);
     let mut connection = match route.dial_any(&addresses, CLIENT_NAME).await {
@@ -173,7 +174,7 @@ async fn examine_one(
         resp::command(&["TIME"]),
     ];
     let mut replies = connection.exchange(commands).await?.into_iter();
-    let info = replies.next().and_then(|reply| reply.as_str().map(Info::read));
+    let info = replies.next().and_then(|reply| Info::of(&reply));
     if let Some(info) = &info {
         identify::check_monitored(&route, info)?;
     }

@@ -89,7 +89,7 @@ fn code(fault: &Fault) -> &'static str {
         Unfit::Duplicate { .. } => "same_server_twice",
         Unfit::TooOld { .. } => "too_old",
         Unfit::Unsupported { .. } | Unfit::NoResp3 => "unsupported_server",
-        Unfit::SeveralServers { .. } => "several_servers",
+        Unfit::SeveralServers { .. } | Unfit::SeveralMasters { .. } => "several_servers",
         Unfit::OtherRecord { .. } => "other_record",
         Unfit::NoScripts { .. } => "no_scripts",
         Unfit::MissingCommand { .. } => "missing_command",
@@ -160,7 +160,7 @@ fn advice(fault: &Fault) -> &'static str {
             Unfit::NoScripts { .. } | Unfit::MissingCommand { .. } => {
                 "remove rename-command from the server's configuration; if it is a proxy, give all clients the URLs of the masters behind it"
             }
-            Unfit::SeveralServers { .. } => {
+            Unfit::SeveralServers { .. } | Unfit::SeveralMasters { .. } => {
                 "stop all clients, because a lock can have two holders; then give them addresses that each lead to one server"
             }
             Unfit::Unreadable { .. } | Unfit::Unsupported { .. } | Unfit::NoRunId { .. } | Unfit::NoResp3 => {

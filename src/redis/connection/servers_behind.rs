@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::one_master::CLIENT_NAME;
 use super::probe::info::Info;
 use crate::node::Unfit;
 use crate::redis::discovery::route::Route;
@@ -20,8 +21,6 @@ use crate::sys::join::join_all;
 
 /// If a balancer chooses one of two servers at random, one comparison in 30,000 sees only one of them.
 const CONNECTIONS: usize = 16;
-/// The name of the connections, as `CLIENT LIST` shows it.
-const CLIENT_NAME: &str = "quorlock/comparison";
 
 /// Compares the servers behind several connections, which are spread over the `addresses` of the node's host name. Returns the fault if
 /// they differ. A connection that fails, or outlasts `limit`, is left out.
@@ -76,9 +75,7 @@ async fn read_infos(connections: &mut [Connection], limit: Duration) -> Vec<Info
         .iter_mut()
         .map(|connection| timeout(limit, connection.ask(resp::command(&["INFO"]))));
     let replies = join_all(reads).await.into_iter().flatten().flatten();
-    replies
-        .filter_map(|reply| reply.as_str().map(Info::read))
-        .collect()
+    replies.filter_map(|reply| Info::of(&reply)).collect()
 }
 
 fn free_connections(info: &Info) -> Option<usize> {

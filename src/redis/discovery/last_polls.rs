@@ -4,6 +4,9 @@
 //! URL may be down by then, and the first client's runtime cannot be asked for the others. No result decides
 //! whether a vote counts: it only says whom to ask, and how many answers a majority needs at least.
 //!
+//! A standalone server has no peers, but the addresses of its host name are asked instead (R7). The second
+//! client shares those results, too, because it must find the server that has the first client's keys.
+//!
 //! The mutexes here are held only to copy or replace a value, so a blocked runtime never holds one.
 
 use std::collections::{BTreeSet, HashMap};
@@ -11,6 +14,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tokio::time::Instant;
 
+use crate::protocol::node::known_masters::KnownMasters;
 use crate::protocol::set::poll::Count;
 use crate::protocol::timeouts::PEER_TOTAL_LIFETIME;
 use crate::redis::wire::address::HostAndPort;
@@ -40,22 +44,33 @@ impl Confirmed {
     }
 }
 
-type Entry = Mutex<Option<Confirmed>>;
+type ByNode<T> = Arc<Mutex<HashMap<String, Weak<Mutex<T>>>>>;
 
 /// One node's last successful poll, if it has had any.
-pub(super) type LastPoll = Arc<Entry>;
+pub(super) type LastPoll = Arc<Mutex<Option<Confirmed>>>;
 
 /// The last polls by the name of their node. A result ends with its node, so a group that leaves the node set
 /// and returns with other sentinels starts afresh.
 #[derive(Clone, Default)]
-pub(crate) struct LastPolls(Arc<Mutex<HashMap<String, Weak<Entry>>>>);
+pub(crate) struct LastPolls {
+    of_peers: ByNode<Option<Confirmed>>,
+    of_addresses: ByNode<KnownMasters>,
+}
 
 impl LastPolls {
     pub(super) fn of(&self, name: &str) -> LastPoll {
-        let mut polls = lock(&self.0);
-        let entry = polls.entry(name.to_owned()).or_default();
-        let last = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&last);
-        last
+        shared_entry(&self.of_peers, name)
     }
+
+    pub(crate) fn known_masters(&self, name: &str) -> Arc<Mutex<KnownMasters>> {
+        shared_entry(&self.of_addresses, name)
+    }
+}
+
+fn shared_entry<T: Default>(entries: &ByNode<T>, name: &str) -> Arc<Mutex<T>> {
+    let mut entries = lock(entries);
+    let entry = entries.entry(name.to_owned()).or_default();
+    let shared = entry.upgrade().unwrap_or_default();
+    *entry = Arc::downgrade(&shared);
+    shared
 }

@@ -19,6 +19,7 @@ use crate::redis::config::settings::Settings;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::run_ids::RunIds;
 use crate::redis::connection::link::time::{ServerTime, UptimeClock};
+use crate::redis::connection::one_master::OneMaster;
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::last_polls::LastPolls;
@@ -164,6 +165,10 @@ impl RedisConnector {
             time: Arc::new(ServerTime::new(name.clone(), self.uptime.clone())),
             name,
             addresses: Addresses::new(config.config()),
+            one_master: OneMaster::new(
+                self.shared.last_polls.known_masters(config.name()),
+                settings.rules.is_guarded,
+            ),
             discovery: DiscoveryPeers::of(
                 &config,
                 &client_name,

@@ -3,6 +3,7 @@
 //! The driver makes no decisions. It waits for the socket, the connection attempt and the machine's timer, reports what happened as an
 //! event, and carries out the resulting actions. It is the only place that opens a node's connection for locks.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +14,14 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::attempt::{Attempts, Ended};
-use crate::node::Fault;
+use crate::node::{Fault, Unfit};
 use crate::protocol::node::event::{Action, ConnectionId, Event, Notice, Probed};
 use crate::redis::admin::handle::NodeHandle;
 use crate::redis::config::login::Login;
 use crate::redis::connection::authentication::renew_credentials;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::{Link, Opened};
+use crate::redis::connection::one_master::Connected;
 use crate::redis::heartbeat::Heartbeat;
 use crate::redis::wire::socket::{Reader, authentication};
 use crate::sys::log;
@@ -281,12 +283,31 @@ async fn upkeep(node: NodeHandle, link: Arc<Link>, credentials_valid_for: Option
     let opened = tokio::select! {
         biased;
         never = renewals => match never {},
+        never = leave_at_second_master(&node, &link) => match never {},
         opened = follow_address(&node, &link) => opened,
     };
     if let (Some(from), Some(to)) = (link.peer, opened.link.peer) {
         log::info!(target: LOG_TARGET, node = &*node.endpoint.name, %from, %to, "node moved: its host name resolves to a new address, which the client has switched to");
     }
     opened
+}
+
+/// Ends the connection if an address of the host name that was silent turns out to be another master (R7).
+async fn leave_at_second_master(node: &NodeHandle, link: &Link) -> Infallible {
+    let NodeHandle { endpoint, pipeline } = node;
+    if let Some(peer) = link.peer {
+        let connected = Connected {
+            node: &endpoint.node,
+            addresses: &endpoint.addresses,
+            peer,
+            run_id: link.run_id(),
+            connect_timeout: endpoint.timeout,
+            interval: endpoint.heartbeat_period() / 2,
+        };
+        endpoint.one_master.until_second_master(connected).await;
+        pipeline.report(Event::ServerChanged(link.id));
+    }
+    pending().await
 }
 
 /// Waits until the host name resolves to another server that passes the probe. The old connection stays in use until then (M3).
@@ -312,6 +333,11 @@ async fn follow_address(node: &NodeHandle, link: &Link) -> Opened {
         };
         let fault = match opened.and_then(|opened| opened.adopt(endpoint, Some(link))) {
             Ok(opened) => return opened,
+            // A new client that overlooks one of those masters would use the other, beside this client's server.
+            Err(Fault::Unfit(Unfit::SeveralMasters { .. })) => {
+                pipeline.report(Event::ServerChanged(link.id));
+                return pending().await;
+            }
             Err(fault) => fault,
         };
         if logged_fault.as_ref() != Some(&fault) {

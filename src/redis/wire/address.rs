@@ -1,6 +1,6 @@
 //! Resolves a node's host name, chooses one of its addresses, and detects when the name moves to another server.
 //!
-//! A name's addresses are raced (RFC 8305, "Happy Eyeballs"), and only the winner is used. While connected, a client
+//! A name's addresses are raced (RFC 8305, "Happy Eyeballs") for one that accepts connections. While connected, a client
 //! resolves the name periodically, because all clients must leave a server that the name has left (M3). IP addresses
 //! and Unix sockets are used as they are.
 //!
@@ -37,6 +37,16 @@ type LookUp = Shared<BoxFuture<'static, LookUpResult>>;
 type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, LookUpResult> + Send + Sync;
 /// At least one address, or the reason why the lookup failed.
 type LookUpResult = Result<Vec<SocketAddr>, Arc<str>>;
+
+/// Returns the addresses of a host name in a simulation.
+#[cfg(feature = "simulation")]
+pub(crate) type Resolve = Box<dyn Fn(&str) -> Vec<IpAddr>>;
+
+#[cfg(feature = "simulation")]
+thread_local! {
+    /// If set, this thread asks no DNS server.
+    pub(crate) static RESOLVE: std::cell::RefCell<Option<Resolve>> = const { std::cell::RefCell::new(None) };
+}
 
 /// Formats an address as `host:port`, with brackets around an IPv6 address.
 pub(crate) fn shown((host, port): &HostAndPort) -> String {
@@ -149,11 +159,7 @@ impl Addresses {
         }
         Stage::Connecting.enter();
         let order = attempt_order(&found, *lock(&self.unproven));
-        let chosen = race(&order, |address| {
-            TcpStream::connect(address).map(|stream| stream.map(drop))
-        })
-        .await;
-        let chosen = chosen.map_err(Fault::disconnected)?;
+        let chosen = race(&order, try_connecting).await.map_err(Fault::disconnected)?;
         *lock(&self.unproven) = Some(chosen);
         Ok(Some(chosen))
     }
@@ -171,9 +177,8 @@ impl Addresses {
         let is_dropped =
             |opened: &Result<Connection, Fault>| matches!(opened, Err(Fault::Disconnected { .. }));
         let first = precautions.open(config, *peer, client_name).await;
-        let found = lock(&self.last_found).clone();
         if is_dropped(&first)
-            && let Ok(next @ Some(_)) = self.choose(found).await
+            && let Ok(next @ Some(_)) = self.choose(self.last_found()).await
             && next != *peer
         {
             let second = precautions.open(config, next, client_name).await;
@@ -183,6 +188,11 @@ impl Addresses {
             }
         }
         first
+    }
+
+    /// Returns the addresses of the latest successful lookup.
+    pub(crate) fn last_found(&self) -> Vec<SocketAddr> {
+        lock(&self.last_found).clone()
     }
 
     /// Returns the address of the last working connection.
@@ -271,7 +281,22 @@ impl Addresses {
     }
 }
 
+async fn try_connecting(address: SocketAddr) -> io::Result<()> {
+    // A simulated address accepts every connection, and fails only afterwards.
+    #[cfg(feature = "simulation")]
+    if RESOLVE.with_borrow(Option::is_some) {
+        return Ok(());
+    }
+    TcpStream::connect(address).await.map(drop)
+}
+
 fn look_up(host: Arc<str>, port: u16) -> BoxFuture<'static, LookUpResult> {
+    #[cfg(feature = "simulation")]
+    if let Some(found) = RESOLVE.with_borrow(|resolve| Some(resolve.as_ref()?(&host))) {
+        let found = Vec::from_iter(found.into_iter().map(|ip| SocketAddr::new(ip, port)));
+        let found = Some(found).filter(|found| !found.is_empty());
+        return std::future::ready(found.ok_or_else(|| "no such name".into())).boxed();
+    }
     let resolved = on_a_thread(move || (&*host, port).to_socket_addrs().map(Iterator::collect::<Vec<_>>));
     Box::pin(async {
         match resolved.await? {

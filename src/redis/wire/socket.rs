@@ -40,7 +40,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 type BoxSocket = Box<dyn Socket>;
 
-/// Opens a simulated stream to the given host.
+/// Opens a simulated stream to the given IP address.
 #[cfg(feature = "simulation")]
 pub(crate) type Dial = Box<dyn Fn(&str) -> BoxSocket>;
 
@@ -396,8 +396,11 @@ async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket,
         _ => return Err(Fault::disconnected("more than one server configured")),
     };
     #[cfg(feature = "simulation")]
-    if let Some(stream) = DIAL.with_borrow(|dial| Some(dial.as_ref()?(&server.host))) {
-        return Ok(stream);
+    {
+        let host = || peer.map_or_else(|| server.host.to_string(), |peer| peer.ip().to_string());
+        if let Some(stream) = DIAL.with_borrow(|dial| Some(dial.as_ref()?(&host()))) {
+            return Ok(stream);
+        }
     }
     let stream = match peer {
         Some(peer) => TcpStream::connect(peer).await,

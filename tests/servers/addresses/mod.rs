@@ -3,6 +3,7 @@
 //! Each test starts itself again in a mount namespace with its own hosts file. No name server is asked.
 
 mod exchanged;
+mod masters;
 mod moving;
 pub(crate) mod network;
 mod outage;

@@ -19,6 +19,7 @@
 //! | `stalls.rs` | a scenario in which the clients' runtimes stall, so that second clients rescue their leases |
 //! | `rescues.rs` | a scenario with one holder, whose runtime stalls at the worst times |
 //! | `passing_states.rs` | a scenario in which a client connects during a failover or a setup |
+//! | `names.rs` | a scenario and directed runs in which a host name has several addresses |
 //! | `gate.rs` | stalls a client's runtime |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
@@ -69,6 +70,7 @@ mod ledger;
 mod long_lists;
 mod many_leases;
 mod multi_locks;
+mod names;
 mod network;
 mod observer;
 mod overload;

@@ -1,5 +1,6 @@
 //! The reasons why a server cannot be used as a lock node: its role, its version or its configuration.
 
+use core::net::SocketAddr;
 use std::sync::Arc;
 
 /// Why a reachable server cannot be used as a lock node.
@@ -152,6 +153,17 @@ pub enum Unfit {
         /// How many replicas were seen.
         replicas: usize,
     },
+    /// The node's host name has the addresses of different masters. Only a client with the restart guard refuses that.
+    #[error(
+        "its host name leads to different masters ({}), which would each grant the same lock: give all clients a name \
+         that only one server has. Compose projects that share a network also share the names of their services",
+        Vec::from_iter(.addresses.iter().map(SocketAddr::to_string)).join(", ")
+    )]
+    #[non_exhaustive]
+    SeveralMasters {
+        /// The addresses of the masters.
+        addresses: Arc<[SocketAddr]>,
+    },
     /// The server's `INFO` has no `run_id`, as on serverless services. Clients could not notice a restart or a failover.
     /// A `run_id` of 0 is refused for the same reason, unless the restart guard is off.
     #[error(
@@ -191,6 +203,7 @@ impl Unfit {
             self,
             Unfit::Replica
                 | Unfit::SeveralServers { .. }
+                | Unfit::SeveralMasters { .. }
                 | Unfit::UncoveredSlot
                 | Unfit::SeedWithoutCluster { .. }
                 | Unfit::UnknownService { .. }
@@ -204,6 +217,7 @@ impl Unfit {
             self,
             Unfit::Replica
                 | Unfit::SeveralServers { .. }
+                | Unfit::SeveralMasters { .. }
                 | Unfit::UncoveredSlot
                 | Unfit::SeedWithoutCluster { .. }
                 | Unfit::MissingCommand { .. }

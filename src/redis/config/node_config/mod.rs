@@ -229,6 +229,13 @@ impl NodeConfig {
         crate::redis::wire::socket::DIAL.set(Some(Box::new(move |host| Box::new(dial(host)))));
     }
 
+    /// Replaces this thread's DNS lookups by `resolve(host)`. For the same simulations.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn simulate_dns_on_this_thread(resolve: impl Fn(&str) -> Vec<std::net::IpAddr> + 'static) {
+        crate::redis::wire::address::RESOLVE.set(Some(Box::new(resolve)));
+    }
+
     /// Rejects a user name without a password, and replica acknowledgement settings that are out of bounds.
     pub(crate) fn check(self) -> Result<Self, ConfigError> {
         // The lower bound is 1 ms, because `WAIT` treats a timeout of 0 as infinite.

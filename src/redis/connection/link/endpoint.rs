@@ -19,6 +19,7 @@ use crate::protocol::set::incarnation::{ClockLead, IncarnationId};
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::rules::Rules;
+use crate::redis::connection::one_master::OneMaster;
 use crate::redis::connection::servers_behind::several_servers;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
@@ -42,6 +43,8 @@ pub(crate) struct Endpoint {
     pub(crate) name: Arc<str>,
     pub(crate) node: NodeConfig,
     pub(crate) addresses: Addresses,
+    /// Chooses the master among the `addresses` of a standalone server.
+    pub(crate) one_master: OneMaster,
     /// The sentinels or cluster masters that name this node's master. `None` for a node with a fixed address.
     pub(crate) discovery: Option<DiscoveryPeers>,
     /// Present if the node is a hash slot of a cluster.
@@ -116,7 +119,13 @@ impl Endpoint {
         {
             self.signs_of_move.add();
         }
-        route
+        self.choose_master(route?).await
+    }
+
+    /// Points `route` to the master among its host name's addresses. Fails if there are several (R7).
+    pub(super) async fn choose_master(&self, route: Route) -> Result<Route, Fault> {
+        let chosen = self.one_master.choose(route, &self.addresses).await;
+        chosen.inspect_err(|_| self.signs_of_move.add())
     }
 
     /// Returns the master that a majority of the sentinels or cluster masters names now. `None` for a node with a fixed address (G2).
@@ -203,6 +212,7 @@ impl Endpoint {
         master: Option<&Master>,
         clock_lead: Option<ClockLead>,
     ) {
+        self.one_master.record_server(run_id);
         let master = master.cloned();
         let mut last = lock(&self.last_server);
         *last = LastServer {

@@ -151,6 +151,7 @@ impl Link {
         with_connect_timeout(endpoint, async {
             let peer = endpoint.addresses.choose(addresses).await?;
             let route = Route::to(&endpoint.node, peer, None).await?;
+            let route = endpoint.choose_master(route).await?;
             Link::connect(endpoint, &route, None, rejected).await
         })
         .await
