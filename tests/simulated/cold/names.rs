@@ -241,6 +241,23 @@ fn two_masters_get_no_vote_and_no_write() {
     }
 }
 
+/// DNS lists both masters for a while during a move, so that is a state that `connect` waits out (R1).
+#[test]
+fn connect_waits_until_the_name_has_one_master() {
+    let (mut world, name) = named(0, &[MASTER, STRANGER]);
+    let outcome = Rc::new(OnceCell::new());
+    let kept = outcome.clone();
+    start(&mut world, async move |_, builder| {
+        let connected = builder.connect_within(ms(WINDOW)).connect().await;
+        kept.set(connected.map(drop)).unwrap();
+    });
+    world.pass(WINDOW / 2);
+    assert!(outcome.get().is_none(), "{outcome:?}");
+    name.lead_to(&[STRANGER]);
+    world.pass(2_000);
+    assert!(matches!(outcome.get(), Some(Ok(()))), "{outcome:?}");
+}
+
 #[test]
 fn a_client_without_the_restart_guard_uses_one_of_two_masters() {
     let (mut world, _) = named(0, &[MASTER, STRANGER]);
