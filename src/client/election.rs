@@ -73,7 +73,8 @@ impl Redlock {
 }
 
 impl Election {
-    /// Sets the longest time without a leader after a crash: see [`LockRequest::ttl`].
+    /// Sets the longest time without a leader after a crash: see [`LockRequest::ttl`]. This holds for a TTL above the
+    /// guard window, too. A term is renewed for as long as it lasts, so it needs no long TTL.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.request = self.request.ttl(ttl);
         self

@@ -79,7 +79,7 @@ impl Redlock {
     /// deletions go on in the background.
     ///
     /// If an attempt got no reply, as during a stall, the deletion of its keys is final only after a request timeout. So let `limit`
-    /// allow for a tenth of the longest TTL, or for the [`node_budget`](crate::RedlockBuilder::node_budget) that you have chosen.
+    /// allow for a tenth of the longest lease TTL, or for the [`node_budget`](crate::RedlockBuilder::node_budget) that you have chosen.
     ///
     /// This program keeps two leases for as long as it runs:
     ///

@@ -67,7 +67,8 @@ impl Trial<'_> {
                 .await?;
             self.send(Operation::Extend {
                 owner,
-                ttl,
+                key_ttl: ttl,
+                lease_ttl: ttl,
                 is_guarded: false,
                 attach_guard: None,
                 is_long_retry: false,

@@ -293,7 +293,8 @@ pub enum ReleaseOutcome {
     AlreadyGone,
     /// Too few nodes answered to confirm the release. While the node set is [changing](crate::change), both the old and
     /// the new nodes must confirm it. The client retries the remaining nodes in the background until the TTL has
-    /// passed.
+    /// passed. A lease that was lost gets this outcome, too, if its
+    /// [TTL exceeds the guard window](crate::LockRequest::ttl) and its keys may still block the lock.
     Uncertain(Votes),
     /// Another lease of the same [`Scope`](crate::Scope), or a thread of
     /// [`spawn_blocking`](crate::LeaseHandle::spawn_blocking), still has the lock. Or a forked child has tried to

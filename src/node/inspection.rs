@@ -47,12 +47,11 @@ pub struct Note {
 }
 
 impl Note {
-    /// The note lives for two TTLs, so it outlasts the lock even if one renewal fails to store it.
-    pub(crate) fn new(owner: OwnerToken, text: &str, ttl: Duration) -> Note {
+    pub(crate) fn new(owner: OwnerToken, text: &str, life: Duration) -> Note {
         Note {
             owner,
             text: text.to_owned(),
-            life: 2 * ttl,
+            life,
         }
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct LockOptions {
     /// Whether a `ttl` above the guard window is shortened instead of rejected, provided that the watchdog renews the lease.
     /// Set for a request's own TTL. With the restart guard on, a new lease is shortened in any case.
     pub(crate) may_shorten_ttl: bool,
+    /// Whether a TTL above the guard window is shortened for the keys, too. Only the tool sets this (E11).
+    pub(crate) shortens_keys: bool,
     /// Whether a lease will rely on the TTL. Connecting, observing and releasing do not, so they accept a TTL above
     /// the guard window.
     pub(crate) is_for_lease: bool,
@@ -88,6 +90,7 @@ impl Default for LockOptions {
         LockOptions {
             ttl: None,
             may_shorten_ttl: false,
+            shortens_keys: false,
             is_for_lease: false,
             expected_hold: None,
             learned_ttl: None,
@@ -224,7 +227,8 @@ impl LockOptions {
             });
         }
         let settings = LockSettings {
-            ttl,
+            lease_ttl: ttl,
+            key_ttl: self.key_ttl(ttl, requested_ttl),
             requested_ttl,
             own_longest_ttl: self.own_longest_ttl.max(ttl),
             drift: self.drift,
@@ -294,14 +298,29 @@ impl LockOptions {
             ..LockOptions::default()
         };
         // A shorter TTL is never sent, so it need not suit the lease's other settings.
-        if ttl > settings.ttl {
+        if ttl > settings.lease_ttl {
             options.drift = settings.drift;
             options.request_timeout = settings.is_timeout_chosen.then_some(settings.request_timeout);
             options.retention =
                 (!settings.counts_in_table).then(|| settings.retention.unwrap_or(Duration::MAX));
         }
         let wanted = options.under(stored).settings()?;
-        Ok(if ttl > settings.ttl { wanted } else { *settings })
+        Ok(if ttl > settings.lease_ttl {
+            wanted
+        } else {
+            *settings
+        })
+    }
+
+    /// Returns the key TTL: the requested TTL, even if the guard window has shortened the lease TTL (E11).
+    fn key_ttl(&self, lease_ttl: Duration, requested_ttl: Option<Duration>) -> Duration {
+        let Some(requested) = requested_ttl.filter(|_| !self.shortens_keys) else {
+            return lease_ttl;
+        };
+        // The maximum hold applies here already, because a multi-lock sets its keys before it has that limit (C6).
+        requested
+            .min(self.max_hold.unwrap_or(Duration::MAX))
+            .max(lease_ttl)
     }
 
     /// Returns the refusal of a TTL that is above the guard window, and was not shortened.
@@ -363,7 +382,7 @@ mod tests {
     #[test]
     fn default_settings() {
         let settings = settings(|_| ()).unwrap();
-        assert_eq!(settings.ttl, Duration::from_secs(30));
+        assert_eq!(settings.lease_ttl, Duration::from_secs(30));
         assert_eq!(settings.request_timeout, Duration::from_secs(3));
         assert_eq!(settings.validity, Duration::from_millis(30_000 - 300 - 2));
         assert!(settings.watchdog && settings.fencing);
@@ -373,7 +392,9 @@ mod tests {
     fn accepted_ttl_leaves_validity() {
         for millis in 0..2_000 {
             match settings(|o| o.ttl = Some(Duration::from_millis(millis))) {
-                Ok(settings) => assert!(!settings.validity.is_zero() && settings.validity < settings.ttl),
+                Ok(settings) => {
+                    assert!(!settings.validity.is_zero() && settings.validity < settings.lease_ttl)
+                }
                 Err(error) => assert!(matches!(error, ConfigError::Ttl { .. }), "{millis}: {error}"),
             }
         }
@@ -393,7 +414,7 @@ mod tests {
     #[test]
     fn ttl_rounds_down_to_milliseconds() {
         let settings = settings(|o| o.ttl = Some(Duration::from_micros(50_900))).unwrap();
-        assert_eq!(settings.ttl, Duration::from_millis(50));
+        assert_eq!(settings.lease_ttl, Duration::from_millis(50));
     }
 
     #[test]
@@ -404,7 +425,7 @@ mod tests {
             let window = window.unwrap_or(DEFAULT_GUARD_WINDOW);
             // Connecting accepts the long TTL.
             assert_eq!(
-                (settings.ttl, settings.guard),
+                (settings.lease_ttl, settings.guard),
                 (ttl.unwrap_or(window), Some(window))
             );
         }
@@ -441,14 +462,17 @@ mod tests {
         ];
         let [renewed, learned, fixed, with_window, unguarded, relying @ ..] = changes.map(acquire);
         let renewed = renewed.unwrap();
-        assert_eq!((renewed.ttl, renewed.guard), (window, Some(window)));
+        assert_eq!((renewed.lease_ttl, renewed.guard), (window, Some(window)));
         assert_eq!(
             LockOptions::lengthened(&renewed, ttl, None).unwrap_err(),
             beyond(false)
         );
-        assert_eq!(learned.unwrap().ttl, window);
+        assert_eq!(learned.unwrap().lease_ttl, window);
         assert_eq!(fixed.unwrap_err(), beyond(true));
-        assert_eq!((with_window.unwrap().ttl, unguarded.unwrap().ttl), (ttl, ttl));
+        assert_eq!(
+            (with_window.unwrap().lease_ttl, unguarded.unwrap().lease_ttl),
+            (ttl, ttl)
+        );
         for outcome in relying {
             assert!(
                 matches!(outcome, Err(ConfigError::ShortenedTtl { .. })),
@@ -461,7 +485,7 @@ mod tests {
     fn unguarded_lease_may_be_lengthened_up_to_the_default_ttl() {
         let client = client_with_ttl_of_five_minutes(|o| o.restart_guard = false);
         let lease = client.for_new_lease().settings().unwrap();
-        assert_eq!((lease.ttl, lease.requested_ttl), (FIVE_MINUTES, None));
+        assert_eq!((lease.lease_ttl, lease.requested_ttl), (FIVE_MINUTES, None));
         assert!(LockOptions::lengthened(&lease, FIVE_MINUTES, None).is_ok());
         assert!(LockOptions::lengthened(&lease, 2 * FIVE_MINUTES, None).is_err());
     }

@@ -11,19 +11,21 @@ use crate::sys::metrics::Label;
 /// Validated [`LockOptions`](super::LockOptions), with defaults applied and derived values computed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockSettings {
-    /// The TTL that is set on the nodes, in whole milliseconds.
-    pub(crate) ttl: Duration,
-    /// The TTL that the request asked for, if it was shortened to the guard window, the longest TTL that clients may use.
+    /// How long a grant or a renewal is trusted, in whole milliseconds. At most the guard window (M2).
+    pub(crate) lease_ttl: Duration,
+    /// How long the nodes keep the keys after a grant or a renewal. At least `lease_ttl` (E11).
+    pub(crate) key_ttl: Duration,
+    /// The TTL that the request asked for, if the lease TTL was shortened to the guard window.
     pub(crate) requested_ttl: Option<Duration>,
     /// The limit for lengthening this lease while the nodes store no guard window.
     pub(crate) own_longest_ttl: Duration,
     pub(crate) drift: Drift,
-    /// The TTL minus the allowance for clock drift. A lease's deadline is this long after the start of the attempt that
+    /// The lease TTL minus the allowance for clock drift. A lease's deadline is this long after the start of the attempt that
     /// acquired or renewed it (A5).
     pub(crate) validity: Duration,
     /// The timeout of each request to a node (A3).
     pub(crate) request_timeout: Duration,
-    /// Whether the user has set `request_timeout`. Otherwise that timeout follows the TTL.
+    /// Whether the user has set `request_timeout`. Otherwise that timeout follows the lease TTL.
     pub(crate) is_timeout_chosen: bool,
     pub(crate) watchdog: bool,
     pub(crate) max_hold: Option<Duration>,
@@ -40,8 +42,8 @@ pub(crate) struct LockSettings {
     /// Whether the fencing counter is a cell in each node's table of shared counters. False if the user has chosen a retention, because
     /// only a separate key can expire (F7).
     pub(crate) counts_in_table: bool,
-    /// The guard window: the longest TTL in use. A node that may have lost locks grants none for at least this long (M2).
-    /// `None` if that restart guard is off.
+    /// The guard window: the longest lease TTL in use. A node that may have lost locks grants none for at
+    /// least this long (M2). `None` if that restart guard is off.
     pub(crate) guard: Option<Duration>,
     /// When the caller got the lease, as an offset from the start of the successful attempt. Hold times are measured
     /// from then. `None` if the hold time is not recorded: the lease is provisional, unused or detached.
@@ -64,21 +66,33 @@ impl LockSettings {
         }
     }
 
+    /// Returns whether the keys outlast a lease that is not renewed (E11).
+    pub(crate) fn has_long_keys(&self) -> bool {
+        self.key_ttl > self.lease_ttl
+    }
+
+    /// Returns the key TTL for a request that is sent `age` after the acquire. Waiters rely on the maximum hold,
+    /// so the keys outlast that limit only as far as the lease TTL needs (E11).
+    pub(crate) fn key_ttl_at(&self, age: Duration) -> Duration {
+        let hold_left = self.max_hold.unwrap_or(Duration::MAX).saturating_sub(age);
+        self.key_ttl.min(hold_left).max(self.lease_ttl)
+    }
+
     /// Returns whether the nodes may park a waiter's acquire, for the holder's release to execute. The minimum and the maximum hold count
     /// from the attempt's start, so the time spent parked would shorten them. A provisional lease may get such limits later.
     pub(crate) fn may_park(&self) -> bool {
         self.held_from.is_some()
             && self.min_hold.is_zero()
-            && self.max_hold.is_none_or(|limit| limit >= self.ttl)
+            && self.max_hold.is_none_or(|limit| limit >= self.lease_ttl)
     }
 
-    /// Fails if the TTL was shortened to the guard window. `relying` names the feature that needs the full TTL, for the error
-    /// message.
+    /// Fails if the lease TTL was shortened to the guard window. `relying` names the feature that needs the
+    /// full TTL, for the error message.
     pub(crate) fn check_full_ttl(&self, relying: &'static str) -> Result<(), ConfigError> {
         match self.requested_ttl {
             Some(ttl) => Err(ConfigError::ShortenedTtl {
                 ttl,
-                window: self.ttl,
+                window: self.lease_ttl,
                 relying,
                 has_restart_guard: self.guard.is_some(),
             }),
@@ -86,21 +100,24 @@ impl LockSettings {
         }
     }
 
-    /// Fails if the keys would expire before the end of this minimum hold.
+    /// Fails if this minimum hold exceeds the lease TTL, beyond which a restart of the nodes could end it.
     pub(crate) fn check_min_hold(&self, min_hold: Duration) -> Result<(), ConfigError> {
-        if min_hold <= self.ttl {
+        if min_hold <= self.lease_ttl {
             return Ok(());
         }
         self.check_full_ttl(LONG_MIN_HOLD)?;
         Err(ConfigError::MinHold {
             min_hold,
-            ttl: self.ttl,
+            ttl: self.lease_ttl,
         })
     }
 
-    /// Raises the TTL to that of `wanted`, unless it is longer already (E9).
+    /// Raises both TTLs to those of `wanted`, unless they are longer already (E9).
     pub(crate) fn lengthen(&mut self, wanted: &LockSettings) {
-        self.ttl = self.ttl.max(wanted.ttl);
+        self.lease_ttl = self.lease_ttl.max(wanted.lease_ttl);
+        self.key_ttl = self.key_ttl.max(wanted.key_ttl);
+        // Long keys must never get a handle, even if no quorum confirms them (G6).
+        self.requested_ttl = self.requested_ttl.max(wanted.requested_ttl);
         self.validity = self.validity.max(wanted.validity);
         // Only the default retention follows the TTL (F5).
         if self.counts_in_table && wanted.counts_in_table {
@@ -112,13 +129,13 @@ impl LockSettings {
         }
     }
 
-    /// Lets the default request timeout (A3) grow with a TTL that a quorum has confirmed (E9). If it grew
-    /// before the confirmation, one hung node could use up what is left of the shorter TTL.
-    pub(crate) fn ttl_confirmed(&mut self, ttl: Duration) {
+    /// Lets the default request timeout (A3) grow with a lease TTL that a quorum has confirmed (E9). If it
+    /// grew before the confirmation, one hung node could use up what is left of the shorter TTL.
+    pub(crate) fn ttl_confirmed(&mut self, lease_ttl: Duration) {
         if !self.is_timeout_chosen {
-            self.request_timeout = self.request_timeout.max(default_request_timeout(ttl));
+            self.request_timeout = self.request_timeout.max(default_request_timeout(lease_ttl));
         }
-        self.requested_ttl.take_if(|requested| *requested <= ttl);
+        self.requested_ttl.take_if(|requested| *requested <= lease_ttl);
     }
 
     /// Returns how long after the start of the successful attempt a lease ends if it is not renewed.

@@ -29,6 +29,12 @@ pub(crate) fn is_tight(hold: Duration, ttl: Duration) -> bool {
     hold >= ttl / 5 * 4
 }
 
+/// Returns how long the nodes keep a holder's note and a leader's term, which must last as long as the keys. The
+/// extra lease TTL covers renewals that extend the keys, but fail to store the note or the term again (H7, V2).
+pub(crate) fn description_ttl(key_ttl: Duration, lease_ttl: Duration) -> Duration {
+    key_ttl + lease_ttl
+}
+
 /// Rounds a duration up to whole seconds.
 pub(crate) fn whole_seconds(time: Duration) -> Duration {
     Duration::from_secs(time.as_secs().saturating_add(u64::from(time.subsec_nanos() > 0)))

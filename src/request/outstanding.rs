@@ -63,10 +63,10 @@ impl Outstanding {
         refusal: Option<&Fault>,
     ) {
         if let Some(tracked) = &self.broadcast.tracked
-            && let Some(ttl) = self.request().ttl()
+            && let Some(key_ttl) = self.request().key_ttl()
         {
             let (mut tracked, deadline) = (tracked.lock(), now + timeout);
-            tracked.may_last_until(deadline + ttl);
+            tracked.may_last_until(deadline + key_ttl);
             if self.request().is_write() {
                 for node in &nodes[numbers.clone()] {
                     let delivery = node.delivery();

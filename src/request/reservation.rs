@@ -39,7 +39,8 @@ impl Reservation {
     ) -> Reservation {
         let settings = LockSettings {
             kind: Kind::Reservation,
-            ttl: TTL,
+            lease_ttl: TTL,
+            key_ttl: TTL,
             request_timeout: REQUEST_TIMEOUT,
             ..*writer
         };

@@ -6,6 +6,7 @@ mod fail_overs;
 mod fencing;
 mod groups;
 mod identity;
+mod long_keys;
 mod moved_address;
 mod node;
 mod parking;

@@ -120,11 +120,17 @@ fn recovered_connection_counts_the_same_votes_as_one_that_stayed_in_use() {
 }
 
 fn counted_votes(machine: &NodeMachine) -> [bool; 2] {
-    let ttl = TICK;
+    let lease_ttl = TICK;
     let is_guarded = true;
     [
-        VoteKind::Grant { ttl, is_guarded },
-        VoteKind::Renewal { ttl, is_guarded },
+        VoteKind::Grant {
+            lease_ttl,
+            is_guarded,
+        },
+        VoteKind::Renewal {
+            lease_ttl,
+            is_guarded,
+        },
     ]
     .map(|vote| machine.eligibility().rejects(vote, NOW).is_none())
 }

@@ -11,6 +11,7 @@ mod data_loss;
 mod discovery;
 mod interop;
 mod listing;
+mod long_keys;
 mod one_server;
 mod own_process;
 mod partitions;

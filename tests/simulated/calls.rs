@@ -50,7 +50,7 @@ async fn options_needing_uncapped_ttl_are_rejected() {
 
     // A refused lease is not renewed, and not released either.
     assert!(request.clone().forever().await.unwrap().try_detach().is_err());
-    sleep(WINDOW - Duration::from_secs(1)).await;
+    sleep(MINUTE - Duration::from_secs(1)).await;
     assert!(mock.is_held("a"));
     assert!(request.min_hold(WINDOW).await.is_ok());
 

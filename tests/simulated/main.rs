@@ -7,6 +7,7 @@
 
 mod calls;
 mod cold;
+mod long_keys;
 mod mock;
 mod node_model;
 mod scripted;

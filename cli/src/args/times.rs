@@ -11,8 +11,8 @@ use quorlock::{MAX_TTL, MIN_TTL};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockTimes {
     /// The TTL, from 10ms (run: 40ms) to 365days: how long the lock stays held after a crash of this machine. A node may take a
-    /// tenth of it to answer. A TTL above the guard window is shortened to that window, or refused by
-    /// acquire. A window below 30s is also the default TTL
+    /// tenth of it to answer. run and lead shorten a TTL above the guard window to that window, and acquire refuses it.
+    /// With hold, the keys get the whole TTL, but the lease must be renewed within the window. A window below 30s is also the default TTL
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = parse_ttl)]
     pub(crate) ttl: Duration,
     /// Whether the user set `ttl`, on the command line, in the environment or in the configuration file. If

@@ -45,14 +45,15 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     let mut signals = Signals::for_command()?;
     let connecting = async {
         let name = "a handle of quorlock acquire".to_owned();
-        connect(locking::builder(
+        let builder = locking::builder(
             &arguments.nodes,
             &urls,
             &arguments.resource,
             &arguments.lock,
             name,
-        )?)
-        .await
+        )?;
+        // If the stored window shrinks during the wait, the lease gets no handle, and its keys must expire soon.
+        connect(builder.short_keys()).await
     };
     let redlock = match signals.or(connecting).await {
         Ok(redlock) => redlock?,

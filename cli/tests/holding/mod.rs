@@ -5,6 +5,7 @@ mod failed_reads;
 pub(crate) mod first_lock;
 mod init;
 pub(crate) mod leading;
+mod long_keys;
 mod long_ttls;
 mod marks;
 pub(crate) mod occurrences;

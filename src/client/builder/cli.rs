@@ -27,6 +27,10 @@ pub trait BuilderExt {
     /// for any lock that another client may request.
     fn unregistered(self) -> Self;
 
+    /// Shortens a TTL above the guard window for the keys, and not only for the lease. This suits a caller that
+    /// kills its work at a loss: longer keys would protect nothing, and would block the next run.
+    fn short_keys(self) -> Self;
+
     /// Returns how long an outage may last before it ends a wait without a limit for a lock with this TTL.
     fn outage_limit(&self, ttl: Duration) -> Duration;
 
@@ -52,6 +56,11 @@ impl BuilderExt for RedlockBuilder {
 
     fn unregistered(mut self) -> Self {
         self.participation = Participation::Alone;
+        self
+    }
+
+    fn short_keys(mut self) -> Self {
+        self.defaults.shortens_keys = true;
         self
     }
 

@@ -75,8 +75,8 @@ impl RedlockBuilder {
     /// Sets the name that operators and other clients see for this client. Defaults to the name of the executable; at
     /// most [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) bytes.
     ///
-    /// The name, the host's name and the process id are kept on the nodes while this client is connected, and for as long as
-    /// its locks may live. They are in the errors of clients that find a lock held ([`AcquireError::Held`](crate::AcquireError)).
+    /// The name, the host's name and the process id are kept on the nodes while this client is connected, and for a
+    /// [`guard_window`](Self::guard_window) afterwards. They are in the errors of clients that find a lock held ([`AcquireError::Held`](crate::AcquireError)).
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self

@@ -104,7 +104,8 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Validates the request's options against the guard window. Logs a warning, once for each label, if that shortens the TTL.
+    /// Validates the request's options against the guard window. Logs a warning, once for each label, if
+    /// that shortens the lease TTL.
     pub(super) fn settings(&self, partition: &Partition) -> Result<LockSettings, ConfigError> {
         let has_defaults = Arc::ptr_eq(&self.options.0, &self.redlock.defaults);
         let mut settings = if has_defaults && !self.options.uses_history {
@@ -120,12 +121,19 @@ impl<R> LockRequest<R> {
         if let Some(requested) = settings.requested_ttl
             && self.redlock.context.history().mark_shortened(settings.label)
         {
+            let keys = settings.has_long_keys().then(|| {
+                format!(
+                    ", and its keys block the lock for {:?} if this process crashes",
+                    settings.key_ttl
+                )
+            });
             log::warn!(
                 target: "quorlock::acquire",
                 label = settings.label,
                 "a TTL of {requested:?} is shortened to the guard window of {:?}, the longest TTL that is safe if a node \
-                 restarts; the lease is renewed for as long as it is held",
-                settings.ttl
+                 restarts; the lease is renewed for as long as it is held{}",
+                settings.lease_ttl,
+                keys.unwrap_or_default()
             );
         }
         Ok(settings)
@@ -174,7 +182,7 @@ impl<R> LockRequest<R> {
             retry: Retry::new(
                 deadline,
                 self.options.backoff,
-                outage_limit(settings.ttl, fails_over),
+                outage_limit(settings.lease_ttl, fails_over),
                 self.options.head_start,
             ),
             caller: Span::current(),

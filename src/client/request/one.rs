@@ -376,7 +376,7 @@ impl LockRequest<One> {
             }
             // Pin the TTL before removing `min_hold` below, because a TTL derived from hold times depends on `min_hold`.
             self.options.uses_history = false;
-            self = self.ttl(settings.requested_ttl.unwrap_or(settings.ttl));
+            self = self.ttl(settings.requested_ttl.unwrap_or(settings.lease_ttl));
             // Apply the minimum hold only once the work is known to run. If the work is already done, the lock is released
             // at once.
             let min_hold = std::mem::take(&mut self.options.min_hold);
@@ -545,7 +545,7 @@ impl LockRequest<One> {
             let settings = partition.under_window((*self.options).clone()).settings()?;
             let inspector = self.redlock.inspector(partition);
             let watch = partition.watches.of((key, settings.guard), inspector.clone());
-            let limit = outage_limit(settings.ttl, partition.context.set.fails_over);
+            let limit = outage_limit(settings.lease_ttl, partition.context.set.fails_over);
             watch
                 .wait(resource, &inspector, started, self.options.wait, limit)
                 .await

@@ -13,12 +13,21 @@ impl<R> LockRequest<R> {
     /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and tolerates only
     /// shorter pauses of this process or the network.
     ///
-    /// A TTL beyond the [`guard_window`](crate::RedlockBuilder::guard_window) is shortened to that window, with one
-    /// warning in the log. The watchdog still renews the lease for as long as the work takes. Anything that would rely
-    /// on the longer TTL is rejected: [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the
-    /// window, and [`try_detach`](crate::Lease::try_detach).
+    /// The watchdog renews the lease for as long as the work takes, so long work needs no long TTL. The renewals go on
+    /// while the runtime is blocked: see [blocking work](crate::docs::library#blocking-work).
     ///
-    /// The renewals go on while the runtime is blocked: see [blocking work](crate::docs::library#blocking-work).
+    /// # A TTL above the guard window
+    /// The keys get the whole TTL, but the lease is trusted for at most the
+    /// [`guard_window`](crate::RedlockBuilder::guard_window) after each renewal, because a restarted node waits no
+    /// longer. That shorter time is the [*lease TTL*](crate::LeaseHandle::ttl), and one warning in the log names it.
+    /// Renewals, timeouts and the limits of other settings follow the lease TTL.
+    ///
+    /// So an outage can end the lease after the window. Unless the nodes lose data, its keys still keep other clients
+    /// out until you release or drop the lease, or until the whole TTL is over. They also stay for that long if the
+    /// process exits during an outage, or without a [`drain`](crate::Redlock::drain).
+    ///
+    /// Anything that needs a longer lease is rejected: [`watchdog(false)`](Self::watchdog), a
+    /// [`min_hold`](Self::min_hold) beyond the window, and [`try_detach`](crate::Lease::try_detach).
     #[doc(alias("expiry", "lease_time"))]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
@@ -53,7 +62,8 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Keeps trying as long as a quorum of nodes answers. An outage of more than a TTL (and more than 10 s) ends it with
+    /// Keeps trying as long as a quorum of nodes answers. An outage of more than a
+    /// [lease TTL](crate::LeaseHandle::ttl) (and more than 10 s) ends it with
     /// [`AcquireError::NoQuorum`](crate::AcquireError::NoQuorum). With a Sentinel group or a cluster, it also lasts at least 10
     /// minutes, which cover a failover.
     ///
@@ -92,7 +102,8 @@ impl<R> LockRequest<R> {
 
 /// # How long the lock is held
 impl<R> LockRequest<R> {
-    /// Sets whether a background task renews the lease every third of its TTL. On by default.
+    /// Sets whether a background task renews the lease every third of its [lease TTL](crate::LeaseHandle::ttl).
+    /// On by default.
     #[doc(alias("auto_renew", "auto_extend"))]
     pub fn watchdog(mut self, on: bool) -> Self {
         self.options.watchdog = on;
@@ -100,13 +111,16 @@ impl<R> LockRequest<R> {
     }
 
     /// Ends the lease as lost after this time, however often it is renewed: a limit for holders that hang. Off by default.
+    ///
+    /// The client then deletes the keys. If it has crashed or is cut off, they outlast this limit by a
+    /// [lease TTL](crate::LeaseHandle::ttl) at most, even if the [`ttl`](Self::ttl) is longer.
     pub fn max_hold(mut self, most: Duration) -> Self {
         self.options.max_hold = Some(most);
         self
     }
 
     /// Keeps the lock for at least this time, counted from the start of the attempt that acquired it, however early the lease is
-    /// released or dropped. Off by default; at most the TTL.
+    /// released or dropped. Off by default; at most the [lease TTL](crate::LeaseHandle::ttl).
     ///
     /// Use it for a scheduled job that is shorter than the difference between the hosts' clocks. The process may exit: the nodes let the
     /// lock expire. A [detached](crate::Lease::try_detach) lease keeps its minimum hold.
@@ -115,7 +129,8 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Gives the work this time to stop if its lease runs out. Off by default; at most half of the TTL, and half of `max_hold`.
+    /// Gives the work this time to stop if its lease runs out. Off by default; at most half of the
+    /// [lease TTL](crate::LeaseHandle::ttl), and half of `max_hold`.
     /// A large [`Drift`](crate::Drift) lowers that limit, because a healthy lease must always have more than its grace period left.
     /// A longer grace period is an error.
     ///
@@ -165,7 +180,8 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Sets the *request timeout*: how long each node may take to answer a request. Default: a tenth of the TTL.
+    /// Sets the *request timeout*: how long each node may take to answer a request. Default: a tenth of the
+    /// [lease TTL](crate::LeaseHandle::ttl).
     /// A node that sends no reply at all [counts as down](crate::docs::reference::nodes#slow-nodes) after 5 s at most.
     ///
     /// While nodes are [joining](crate::change), an attempt makes two round trips, each with this timeout. A wait may
@@ -186,7 +202,8 @@ impl<R> LockRequest<R> {
     }
 
     /// Gives the resource a fencing counter in a key of its own, and sets how long each node keeps that key after its last grant: at
-    /// least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each resource that was ever locked.
+    /// least ten [lease TTLs](crate::LeaseHandle::ttl), and 5 seconds.
+    /// [`Duration::MAX`] keeps it forever: one small key for each resource that was ever locked.
     ///
     /// By default, resources share a table of counters that never expires, which is faster and leaves no key behind.
     /// A Redis user without the permission `+bitfield` always

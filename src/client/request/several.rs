@@ -58,8 +58,9 @@ impl LockRequest<Several> {
             {
                 partition.context.connected().await;
                 // The resources may be on different partitions, each with its own guard window. All locks use the same settings, so
-                // take those with the shortest TTL.
-                settings = std::cmp::min_by_key(settings, self.settings(partition)?, |settings| settings.ttl);
+                // take those with the shortest lease TTL.
+                settings =
+                    std::cmp::min_by_key(settings, self.settings(partition)?, |settings| settings.lease_ttl);
             }
             let parts: Result<_, _> = names
                 .iter()

@@ -25,7 +25,7 @@ use crate::protocol::fencing::is_plausible;
 use crate::protocol::quorum::{HoldVerdict, Tallies, Vote};
 use crate::protocol::split_vote::{backoff, late_after};
 use crate::protocol::token::FencingToken;
-use crate::protocol::ttl::is_too_short_for_rescue;
+use crate::protocol::ttl::{description_ttl, is_too_short_for_rescue};
 use crate::request::claim::{Claim, Requester};
 use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
@@ -136,7 +136,7 @@ impl Attach<'_> {
                 round.nodes().clone(),
                 &self.key,
                 self.detached.owner,
-                self.detached.ttl,
+                description_ttl(settings.key_ttl, settings.lease_ttl),
                 &mut note,
             );
             let order = SendOrder::of(&tracker);

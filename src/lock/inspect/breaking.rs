@@ -138,8 +138,8 @@ impl Inspector {
             if timeout(runtime, RESEND_INTERVAL, released).await == Some(true) {
                 return true;
             }
-            // A holder that has acknowledged also gets the lock's remaining TTL to stop. That is the time it would
-            // have if the nodes became unreachable.
+            // A holder that has acknowledged also gets the lock's remaining TTL to stop. Its keys would keep
+            // other clients out for that long if it were cut off from the nodes.
             let is_stopping = events.borrow().is_stopping;
             if is_stopping && lock.keys() == 0 {
                 lock = self.inspect(resource.clone(), key.clone()).await;

@@ -95,7 +95,7 @@ impl DetachedLease {
             resource: lease.resource.clone(),
             owner: lease.owner,
             token: lease.token,
-            ttl: state.confirmed_ttl(),
+            ttl: state.confirmed_lease_ttl(),
             kind: lease.kind,
             // Rounded up, so that the lock is never freed early.
             min_until: (!min_hold_left.is_zero())

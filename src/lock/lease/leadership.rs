@@ -136,16 +136,16 @@ impl Deref for Leadership {
     }
 }
 
-/// Stores the term on all nodes every third of the TTL until the lease ends. Repeating it also reaches nodes that were down.
+/// Stores the term on all nodes every third of the lease TTL until the lease ends. Repeating it also reaches
+/// nodes that were down.
 async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
     let mut has_warned = false;
     loop {
-        // Read each time, because the lease may have been lengthened (E9).
-        let ttl = lease.ttl();
+        // The TTLs are read each time, because the lease may have been lengthened (E9).
         let proclaim = Operation::Proclaim {
             owner: lease.owner,
             term,
-            ttl: 2 * ttl,
+            ttl: lease.description_ttl(),
         };
         let request = Request::new(lease.key.clone(), proclaim);
         let mut round = lease.send(&request, lease.settings().request_timeout);
@@ -161,7 +161,7 @@ async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
         tokio::select! {
             biased;
             () = lease.ended() => return,
-            () = sleep(ttl / 3) => {}
+            () = sleep(lease.lease_ttl() / 3) => {}
             () = warn => {}
         }
     }

@@ -150,6 +150,10 @@ impl Lease {
     /// it. After [`AlreadyGone`](ReleaseOutcome::AlreadyGone), a handle's [`taken_over`](LeaseHandle::taken_over) tells whether
     /// another client had the lock before the deadline.
     ///
+    /// A lease that was lost answers `AlreadyGone` at once, and deletes its remaining keys in the background. But with
+    /// a [TTL above the guard window](crate::LockRequest::ttl), those keys may still block the lock. The call then
+    /// waits for their deletion, and answers [`Uncertain`](ReleaseOutcome::Uncertain) if too few nodes confirm it.
+    ///
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     #[doc(alias = "unlock")]
@@ -164,12 +168,12 @@ impl Lease {
     /// out not to be due: call this when it starts. Never shortens a minimum, and does nothing once the lease has ended.
     ///
     /// # Errors
-    /// [`ConfigError::MinHold`] or [`ConfigError::ShortenedTtl`] if `least` is longer than the TTL.
+    /// [`ConfigError::MinHold`] or [`ConfigError::ShortenedTtl`] if `least` is longer than the [lease TTL](LeaseHandle::ttl).
     pub fn min_hold(&self, least: Duration) -> Result<(), ConfigError> {
         let lease = self.shared();
         // Check against the TTL that the nodes have confirmed. Another task may be asking for a longer one right now.
         let confirmed = LockSettings {
-            ttl: lease.ttl(),
+            lease_ttl: lease.lease_ttl(),
             ..lease.settings()
         };
         confirmed.check_min_hold(least)?;
@@ -187,8 +191,8 @@ impl Lease {
     ///
     /// # Errors
     /// [`ConfigError::ShortenedTtl`] if the [guard window](crate::docs::design::glossary) has
-    /// [shortened the TTL](crate::LockRequest::ttl), so that the lock would end earlier than the caller expects. The lock is
-    /// left to expire.
+    /// [shortened the lease TTL](crate::LockRequest::ttl), so that the lease would end earlier than the caller expects. The
+    /// keys are left to expire, after the whole TTL.
     #[doc(alias = "detach")]
     pub fn try_detach(self) -> Result<Option<DetachedLease>, ConfigError> {
         let settings = self.shared().settings();
@@ -273,7 +277,7 @@ impl LeaseHandle {
     }
 
     /// Returns the moment at which the lock counts as lost. An extension moves it, to `t0 + TTL - drift` at most, where `t0` is from
-    /// before the last successful request was sent.
+    /// before the last successful request was sent, and `TTL` is the [lease TTL](Self::ttl).
     ///
     /// The deadline may also move earlier, if the machine was suspended, or if nodes' clocks jumped forward.
     /// So call this again instead of keeping the value, or wait for [`lost`](Self::lost) or [`expiring`](Self::expiring).
@@ -340,9 +344,10 @@ impl LeaseHandle {
         self.shared.lock().renewals()
     }
 
-    /// Returns the TTL that is set on the nodes.
+    /// Returns the *lease TTL*: how long a grant or a renewal is trusted. This is the request's
+    /// [`ttl`](crate::LockRequest::ttl), but at most the guard window. The keys on the nodes get the whole TTL.
     pub fn ttl(&self) -> Duration {
-        self.shared.ttl()
+        self.shared.lease_ttl()
     }
 
     /// Returns the nodes' answers to the acquire. Nodes that it did not wait for have none.
@@ -387,8 +392,8 @@ impl LeaseHandle {
 
     /// Waits until the lease is lost *or has no more than `lead` left*: time to stop the work while the lock is still held.
     ///
-    /// With a [watchdog](crate::docs::design::glossary), a lease that is renewed in time always has about 60 % of its TTL left. With a
-    /// longer `lead`, this returns although nothing is wrong.
+    /// With a [watchdog](crate::docs::design::glossary), a lease that is renewed in time always has about 60 % of its
+    /// [lease TTL](Self::ttl) left. With a longer `lead`, this returns although nothing is wrong.
     ///
     /// # Cancel safety
     /// Cancel safe.

@@ -46,6 +46,8 @@ impl MultiLease {
 
     /// Releases all locks in one round trip, as [`Lease::release`] does. Returns the worst outcome:
     /// [`AlreadyGone`](ReleaseOutcome::AlreadyGone) before [`Uncertain`](ReleaseOutcome::Uncertain) before the others.
+    /// With a [TTL above the guard window](crate::LockRequest::ttl), `Uncertain` is the worst, because keys may
+    /// then block a lock for long.
     ///
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
@@ -57,6 +59,10 @@ impl MultiLease {
     #[inline(never)]
     fn release_boxed(mut self) -> BoxFuture<'static, ReleaseOutcome> {
         Box::pin(async move {
+            let has_long_keys = self
+                .leases
+                .iter()
+                .any(|lease| lease.shared.settings().has_long_keys());
             let releases = join_all(std::mem::take(&mut self.leases).into_iter().map(Lease::release));
             let outcomes = self
                 .first_client()
@@ -66,8 +72,9 @@ impl MultiLease {
             let worst = outcomes.into_iter().max_by_key(|outcome| match outcome {
                 ReleaseOutcome::Released => 0,
                 ReleaseOutcome::StillHeld => 1,
-                ReleaseOutcome::Uncertain(_) => 2,
+                ReleaseOutcome::Uncertain(_) if !has_long_keys => 2,
                 ReleaseOutcome::AlreadyGone => 3,
+                ReleaseOutcome::Uncertain(_) => 4,
             });
             worst.unwrap_or(ReleaseOutcome::Released)
         })

@@ -1,12 +1,11 @@
 //! Nested leases: when a [`Scope`](crate::Scope) acquires a resource that it already holds, the new `Lease` becomes one more owner of
 //! the same lock. The last owner releases it (S1, S2).
 
-use std::mem;
 use std::sync::Arc;
 
+use super::Lease;
 use super::renew::lengthen;
 use super::shared::SharedLease;
-use super::{Lease, watchdog};
 use crate::error::ExtendError;
 use crate::options::LockSettings;
 use crate::sys::clock::Moment;
@@ -18,7 +17,8 @@ impl SharedLease {
         self: &Arc<Self>,
         wanted: &LockSettings,
     ) -> Result<(), ExtendError> {
-        if wanted.ttl <= self.ttl() && wanted.min_hold.is_zero() {
+        let is_longer = wanted.lease_ttl > self.lease_ttl() || wanted.key_ttl > self.key_ttl();
+        if !is_longer && wanted.min_hold.is_zero() {
             return Ok(());
         }
         lengthen(self, wanted).await
@@ -46,15 +46,6 @@ impl Lease {
         }
         if wanted.watchdog {
             self.start_watchdog();
-        }
-    }
-
-    /// Gives the lease a watchdog, unless it has one.
-    pub(crate) fn start_watchdog(&self) {
-        let lease = self.shared();
-        let had_watchdog = lease.change_settings(|own| mem::replace(&mut own.watchdog, true));
-        if !had_watchdog {
-            watchdog::start(lease);
         }
     }
 }

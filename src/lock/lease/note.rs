@@ -80,7 +80,11 @@ async fn keep(lease: Arc<SharedLease>, text: Arc<str>, settled: CancellationToke
 /// slow nodes live until the lease changes.
 async fn store_and_idle(lease: &SharedLease, text: &str, settled: &CancellationToken) {
     let nodes = lease.nodes();
-    let mut answers = store(&nodes, &lease.key, &Note::new(lease.owner, text, lease.ttl()));
+    let mut answers = store(
+        &nodes,
+        &lease.key,
+        &Note::new(lease.owner, text, lease.description_ttl()),
+    );
     let request_timeout = lease.settings().request_timeout;
     let mut cause = Fault::Timeout {
         after: request_timeout,
@@ -112,7 +116,7 @@ async fn finish(lease: &SharedLease, text: &str) {
     let keys_stay = lease.is_detached.load(SeqCst) || lease.now() < lease.started + settings.min_hold;
     // An empty text removes the note.
     let text = if keys_stay { text } else { "" };
-    let note = Note::new(lease.owner, text, lease.ttl());
+    let note = Note::new(lease.owner, text, lease.description_ttl());
     if lease.lock().loss().is_none() {
         let answers = store(&lease.nodes(), &lease.key, &note);
         timeout(lease.runtime(), settings.request_timeout, answers.count()).await;
@@ -123,12 +127,12 @@ fn store(nodes: &Nodes, key: &Arc<str>, note: &Note) -> impl Stream<Item = Resul
     FuturesUnordered::from_iter(nodes.iter().map(|node| node.admin().store_note(key, note)))
 }
 
-/// Reads the note of a lease that is being attached into `found`, and stores that note for the lease's next TTL.
+/// Reads the note of a lease that is being attached into `found`, and stores that note for `life`.
 pub(crate) async fn prolong(
     nodes: Nodes,
     key: &Arc<str>,
     owner: OwnerToken,
-    ttl: Duration,
+    life: Duration,
     found: &mut Option<Arc<str>>,
 ) {
     let reads = nodes.iter().map(|node| node.inspect(Arc::from([key.clone()])));
@@ -136,7 +140,7 @@ pub(crate) async fn prolong(
     while let Some(read) = reads.next().await {
         *found = read.iter().flatten().find_map(|state| state.note_of(owner));
         if let Some(text) = found {
-            let note = Note::new(owner, text, ttl);
+            let note = Note::new(owner, text, life);
             store(&nodes, key, &note).count().await;
             return;
         }

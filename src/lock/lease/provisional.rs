@@ -20,11 +20,13 @@ impl LeaseHandle {
     /// Renews the lease about as often as a watchdog would, but only while this future is polled. An acquire that is no longer polled
     /// thus lets its locks expire. Cancel safe.
     pub(crate) async fn renew_until_lost(self) {
-        let LockSettings { ttl, validity, .. } = self.shared.settings();
+        let LockSettings {
+            lease_ttl, validity, ..
+        } = self.shared.settings();
         while self.is_held() {
             self.expiring(validity * 2 / 3).await;
             if self.extend().await.is_err() && self.is_held() {
-                sleep_until(self.shared.runtime(), Instant::now() + retry_delay(ttl)).await;
+                sleep_until(self.shared.runtime(), Instant::now() + retry_delay(lease_ttl)).await;
             }
         }
     }
@@ -45,7 +47,7 @@ impl SharedLease {
     /// Makes up for a missed renewal, and retries until one is confirmed or the lease has ended. Cancel safe.
     pub(crate) async fn catch_up(self: &Arc<Self>) {
         while self.has_missed_renewal() && renew(self).await.is_err() && self.is_held() {
-            sleep_until(self.runtime(), Instant::now() + retry_delay(self.ttl())).await;
+            sleep_until(self.runtime(), Instant::now() + retry_delay(self.lease_ttl())).await;
         }
     }
 }

@@ -109,9 +109,21 @@ impl SharedLease {
         }
     }
 
+    /// Returns whether the lease's keys may still block the lock. Short keys expire with a lost lease, or soon after it.
+    fn may_block_lock(&self) -> bool {
+        if self.is_held() {
+            return true;
+        }
+        let state = self.lock();
+        state
+            .keys()
+            .is_some_and(|hold| has_long_keys_left(hold, state.settings()))
+    }
+
     /// Makes a drain fail until the keys have expired.
     fn report_unreleased(&self) {
-        let expiry = Instant::now() + self.settings().ttl;
+        let age = self.now().since(self.started);
+        let expiry = Instant::now() + self.settings().key_ttl_at(age);
         self.leases.add_unreleased(self.resource.clone(), expiry);
     }
 }
@@ -132,12 +144,14 @@ impl Drop for Lease {
             Stage::Running => {}
             // The runtime waits for its blocking threads, so one that the owner has started may still be working.
             Stage::DroppingTasks => {
-                if lease.detach() {
+                let may_block_lock = lease.may_block_lock();
+                lease.detach();
+                if may_block_lock {
                     lease.report_unreleased();
                 }
             }
             Stage::Ended => {
-                if lease.is_held() && !self.release_blocking() {
+                if lease.may_block_lock() && !self.release_blocking() {
                     lease.report_unreleased();
                 }
             }
@@ -181,10 +195,15 @@ impl LeaseHandle {
         pin_in_place(move || async move {
             let metric = OutcomeGuard::release(lease.label);
             let may_be_connecting = lease.leave_ended_runtime();
-            // If the lease was lost, its hold is dropped here, which deletes the remaining keys in the background.
-            let GivenUp::Held(mut hold) = lease.give_up() else {
-                metric.ended(ReleaseOutcome::AlreadyGone.kind());
-                return ReleaseOutcome::AlreadyGone;
+            let (mut hold, was_lost) = match lease.give_up() {
+                GivenUp::Held(hold) => (hold, false),
+                // The process may exit next, and a deletion in the background would end with it (E11).
+                GivenUp::Lost(hold) if has_long_keys_left(&hold, &lease.settings()) => (hold, true),
+                // Dropping a lost lease's hold deletes the remaining keys in the background.
+                GivenUp::Lost(_) | GivenUp::NoKeys => {
+                    metric.ended(ReleaseOutcome::AlreadyGone.kind());
+                    return ReleaseOutcome::AlreadyGone;
+                }
             };
             if may_be_connecting {
                 Box::pin(lease.client().connected()).await;
@@ -204,6 +223,12 @@ impl LeaseHandle {
             if matches!(outcome, ReleaseOutcome::Uncertain(_)) && lease.runtime().has_ended() {
                 lease.report_unreleased();
             }
+            // The loss has been reported already, and a confirmed deletion does not undo it.
+            if was_lost && !matches!(outcome, ReleaseOutcome::Uncertain(_)) {
+                metric.ended(ReleaseOutcome::AlreadyGone.kind());
+                span.record("outcome", ReleaseOutcome::AlreadyGone.kind());
+                return ReleaseOutcome::AlreadyGone;
+            }
             if let Some(votes) = denial {
                 lease.lock_current().record_denial(&votes, lease.now());
             }
@@ -214,6 +239,12 @@ impl LeaseHandle {
             outcome
         })
     }
+}
+
+/// Returns whether a lease that has ended may have left long keys, which this process must delete (E11). In a
+/// forked child, the keys are those of the parent, which may still be renewing them (L12).
+fn has_long_keys_left(hold: &Hold, settings: &LockSettings) -> bool {
+    settings.has_long_keys() && hold.is_responsible() && !hold.has_expired()
 }
 
 /// Deletes the keys of a lease. `keep_until` is the end of its minimum hold.
@@ -278,7 +309,7 @@ fn record_hold_time(lease: &SharedLease, settings: &LockSettings) {
     let Some(held_from) = settings.held_from else {
         return;
     };
-    let (ttl, label, now) = (settings.ttl, lease.label, lease.now());
+    let (ttl, label, now) = (settings.lease_ttl, lease.label, lease.now());
     let held = now.since(lease.started + held_from);
     // Locks without a label are unrelated to each other, so their hold times predict nothing.
     if let Some(label) = label {

@@ -46,13 +46,13 @@ pub(super) fn renew_with_timeout(
             return Err(ConfigError::Forked.into());
         }
         let span = spans::renew(&lease.span());
-        let note_and_old_ttl = lease.note.get().map(|text| (text, lease.ttl()));
+        let note_and_old_ttl = lease.note.get().map(|text| (text, lease.description_ttl()));
         let sent = extend_with_current_client(lease, request_timeout)
             .inspect(|outcome| log_renewal(&span, lease, outcome))
             .instrument(span.clone())
             .await?;
         if let Some((text, old_ttl)) = note_and_old_ttl
-            && lease.ttl() > old_ttl
+            && lease.description_ttl() > old_ttl
         {
             Box::pin(note::store_for_longer_ttl(lease, text)).await;
             if !lease.is_held() {
@@ -63,7 +63,7 @@ pub(super) fn renew_with_timeout(
     })
 }
 
-/// Raises the lease's TTL to that of `wanted`, and renews the lease. Later renewals use the longer TTL even if this fails, because some
+/// Raises the lease's TTLs to those of `wanted`, and renews the lease. Later renewals use the longer TTLs even if this fails, because some
 /// nodes may have applied it (E9).
 pub(super) async fn lengthen(lease: &Arc<SharedLease>, wanted: &LockSettings) -> Result<(), ExtendError> {
     lease.change_settings(|own| own.lengthen(wanted));
@@ -298,7 +298,8 @@ fn extension_of<'a>(round: &'a Round, settings: &LockSettings) -> Extension<'a, 
     Extension {
         view: round.nodes(),
         sent: round.t0,
-        ttl: settings.ttl,
+        lease_ttl: settings.lease_ttl,
+        key_ttl: settings.key_ttl,
         validity: settings.validity,
     }
 }

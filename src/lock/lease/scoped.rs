@@ -266,5 +266,5 @@ pub(super) fn time_until_told_to_stop(lease: &SharedLease) -> Duration {
 fn cancel_lead(lease: &SharedLease) -> Duration {
     // A hundredth of a TTL that is not confirmed yet could exceed what is left of the lease.
     let state = lease.lock();
-    (state.settings().cap_at_max_hold(state.confirmed_ttl()) / 100).max(MIN_CANCEL_LEAD)
+    (state.settings().cap_at_max_hold(state.confirmed_lease_ttl()) / 100).max(MIN_CANCEL_LEAD)
 }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::owned::OwnedLeases;
-use super::rescue::clients::Clients;
+use super::rescue::clients::LeaseClients;
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
 use crate::error::{ExtendError, LossReason, Lost, Stall};
 use crate::lock::hold::Hold;
@@ -27,7 +27,7 @@ use crate::protocol::expiry::Expiries;
 use crate::protocol::group::Kind;
 use crate::protocol::quorum::Lists;
 use crate::protocol::token::FencingToken;
-use crate::protocol::ttl::is_renewal_overdue;
+use crate::protocol::ttl::{description_ttl, is_renewal_overdue};
 use crate::request::context::Context;
 use crate::request::key::Dependent;
 use crate::request::round::Round;
@@ -85,7 +85,7 @@ pub(crate) struct SharedLease {
     pub(super) attempts: u32,
     pub(super) waited: Duration,
     pub(super) acquired_at: SystemTime,
-    pub(super) clients: Clients,
+    pub(super) clients: LeaseClients,
     pub(super) leases: Arc<Leases>,
     pub(super) origin: Origin,
     state: Mutex<State>,
@@ -202,7 +202,7 @@ impl SharedLease {
             note: OnceLock::new(),
             has_term: AtomicBool::new(false),
             is_end_of_runtime_logged: AtomicBool::new(false),
-            clients: Clients::new(context),
+            clients: LeaseClients::new(context),
             leases: grant.leases,
             origin: Origin::default(),
         });
@@ -282,9 +282,19 @@ impl SharedLease {
         self.lock().owners()
     }
 
-    /// Returns the TTL that the nodes have confirmed.
-    pub(super) fn ttl(&self) -> Duration {
-        self.lock().confirmed_ttl()
+    /// Returns the lease TTL that the nodes have confirmed.
+    pub(super) fn lease_ttl(&self) -> Duration {
+        self.lock().confirmed_lease_ttl()
+    }
+
+    /// Returns the key TTL that the nodes have confirmed.
+    pub(super) fn key_ttl(&self) -> Duration {
+        self.lock().confirmed_key_ttl()
+    }
+
+    /// Returns how long the nodes must keep the lease's note and its term.
+    pub(super) fn description_ttl(&self) -> Duration {
+        description_ttl(self.key_ttl(), self.lease_ttl())
     }
 
     pub(super) fn deadline(&self) -> Moment {
@@ -304,7 +314,7 @@ impl SharedLease {
     /// Returns whether a renewal could move the deadline, and should have done so by now.
     pub(crate) fn is_renewal_overdue(&self) -> bool {
         let state = self.lock_current();
-        !state.is_capped() && is_renewal_overdue(state.remaining(self.now()), state.confirmed_ttl())
+        !state.is_capped() && is_renewal_overdue(state.remaining(self.now()), state.confirmed_lease_ttl())
     }
 
     /// Returns the lease's `tracing` span, or a disabled span once the keys have been given up.
@@ -445,7 +455,7 @@ impl SharedLease {
         // was not scheduled, for example because the process was stopped.
         let settings = state.settings();
         let is_long_overdue =
-            state.deadline().since(self.now()) + settings.request_timeout < state.confirmed_ttl() / 2;
+            state.deadline().since(self.now()) + settings.request_timeout < state.confirmed_lease_ttl() / 2;
         let stall = match state.failed_rescue() {
             Some(faults) => Some(Stall::RescueFailed(faults)),
             None => (settings.watchdog && is_long_overdue).then_some(Stall::Unexplained),

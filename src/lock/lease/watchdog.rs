@@ -1,15 +1,18 @@
-//! The watchdog: a task that renews a lease every third of its TTL (E2), and marks it as lost at its deadline (E3).
+//! The watchdog: a task that renews a lease every third of its lease TTL (E2), and marks it as lost at its
+//! deadline (E3).
 //!
 //! It renews earlier after a failed renewal, after a node's clock has jumped forward, and when a node announces that the lease's key
 //! was deleted.
 //!
 //! Most leases end long before their first renewal, so the start of the task is deferred.
 
+use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use super::Lease;
 use super::breaking::{DeletionWatch, SUBSCRIBE_DELAY, subscription_time};
 use super::renew::renew_with_timeout;
 use super::retry::{are_nodes_busy, retry_delay, timeout_at_busy_nodes};
@@ -25,17 +28,28 @@ use crate::sys::spans::Instrument;
 /// after the last false alarm if enough nodes have announced it to end the lease. This is the upper limit of that gap.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(1);
 
+impl Lease {
+    /// Gives the lease a watchdog, unless it has one.
+    pub(crate) fn start_watchdog(&self) {
+        let lease = self.shared();
+        let had_watchdog = lease.change_settings(|own| mem::replace(&mut own.watchdog, true));
+        if !had_watchdog {
+            start(lease);
+        }
+    }
+}
+
 /// Gives the lease a watchdog, and watches that watchdog's runtime (L10). Call it at most once for each
 /// lease, once the lease has an owner.
 pub(super) fn start(lease: &Arc<SharedLease>) {
     if let Some(rescue) = &lease.leases.rescue {
-        rescue.watch(lease.ttl());
+        rescue.watch(lease.lease_ttl());
     }
     let first = &lease.clients.first;
     let jumps = lease.clock_jumps().count();
     let state = lease.lock_current();
     let plan = FirstRenewal {
-        due: lease.started + state.confirmed_ttl() / 3,
+        due: lease.started + state.confirmed_lease_ttl() / 3,
         deadline: lease.started + state.settings().first_validity(),
     };
     let is_deadline_as_planned = state.deadline() == plan.deadline;
@@ -150,7 +164,7 @@ impl Watchdog {
             return None;
         }
         // The TTL is read each time, because the lease may have been lengthened (E9).
-        let ttl = state.confirmed_ttl();
+        let ttl = state.confirmed_lease_ttl();
         let deadline = state.deadline();
         // Once the deadline is at the maximum hold, a renewal cannot move the deadline. It is only needed to verify a pub/sub
         // message that the key was deleted.
@@ -184,13 +198,13 @@ impl Watchdog {
         } else {
             Some(self.last_renewal)
         };
-        let gap = (self.lease.ttl() / 30).min(MAX_RECHECK_DELAY);
+        let gap = (self.lease.lease_ttl() / 30).min(MAX_RECHECK_DELAY);
         let earliest = last_check.map_or(self.lease.started, |last| last + gap);
         self.next_renewal = self.next_renewal.min(self.lease.now().max(earliest));
     }
 
     async fn renew(&mut self) {
-        let (ttl, began) = (self.lease.ttl(), Instant::now());
+        let (ttl, began) = (self.lease.lease_ttl(), Instant::now());
         let long_timeout = self
             .are_nodes_busy
             .then(|| timeout_at_busy_nodes(self.lease.settings().request_timeout, self.lease.remaining()));
@@ -207,7 +221,7 @@ impl Watchdog {
         };
         self.last_renewal = self.lease.now();
         self.is_deletion_announced = false;
-        if std::mem::take(&mut self.is_alarm) {
+        if mem::take(&mut self.is_alarm) {
             self.last_false_alarm = Some(self.last_renewal);
         }
         self.next_renewal = match renewal {

@@ -29,11 +29,11 @@ pub(crate) struct QueueId {
 
 impl QueueId {
     pub(crate) fn new(key: &Arc<str>, settings: &LockSettings) -> QueueId {
-        let times = (settings.ttl.as_nanos() + settings.request_timeout.as_nanos()) as u64;
+        let times = (settings.lease_ttl.as_nanos() + settings.request_timeout.as_nanos()) as u64;
         QueueId {
             hash: KEY_HASHER.hash_one((times, &**key)),
             key: key.clone(),
-            ttl: settings.ttl,
+            ttl: settings.lease_ttl,
             request_timeout: settings.request_timeout,
             fencing: settings.fencing,
             kind: settings.kind,

@@ -14,9 +14,9 @@ use crate::protocol::set::restart_guard::Guard;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VoteKind {
     /// The grant of a new lock. `is_guarded` is false if the client has turned off the restart guard.
-    Grant { ttl: Duration, is_guarded: bool },
+    Grant { lease_ttl: Duration, is_guarded: bool },
     /// The confirmation of a renewal.
-    Renewal { ttl: Duration, is_guarded: bool },
+    Renewal { lease_ttl: Duration, is_guarded: bool },
 }
 
 /// The conditions under which one node's votes count, as of the last heartbeat.
@@ -71,10 +71,18 @@ impl Eligibility {
 
     /// Returns why this vote would not count, or `None` if it would.
     pub(crate) fn rejects(&self, vote: VoteKind, now: Uptime) -> Option<Fault> {
-        let (VoteKind::Grant { ttl, is_guarded } | VoteKind::Renewal { ttl, is_guarded }) = vote;
-        // The nodes' guard window limits all TTLs, but the caller may have chosen its TTL before the client read that window.
+        let (VoteKind::Grant {
+            lease_ttl,
+            is_guarded,
+        }
+        | VoteKind::Renewal {
+            lease_ttl,
+            is_guarded,
+        }) = vote;
+        // The nodes' guard window limits all lease TTLs, but the caller may have chosen its TTL before the
+        // client read that window.
         if let Some(window) = self.guard.window
-            && ttl > window.shortest
+            && lease_ttl > window.shortest
         {
             return Some(Fault::BeyondWindow {
                 window: window.shortest,
@@ -195,14 +203,14 @@ mod tests {
 
     fn grant(is_guarded: bool) -> VoteKind {
         VoteKind::Grant {
-            ttl: SECOND,
+            lease_ttl: SECOND,
             is_guarded,
         }
     }
 
     fn renewal(is_guarded: bool) -> VoteKind {
         VoteKind::Renewal {
-            ttl: SECOND,
+            lease_ttl: SECOND,
             is_guarded,
         }
     }

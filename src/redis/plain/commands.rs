@@ -75,7 +75,7 @@ fn encoded<'a>(item: &Item<'a>, target: &Target) -> (&'a [u8], &'a [u8]) {
         let to = &mut bytes;
         resp::word(&item.owner_text(), to);
         to.extend_from_slice(NX_PX);
-        resp::number_word(millis(item.request.ttl().unwrap_or_default()) as u64, to);
+        resp::number_word(millis(item.request.key_ttl().unwrap_or_default()) as u64, to);
         let first_part_len = to.len();
         advance_cell(item, target, to);
         Encoded {

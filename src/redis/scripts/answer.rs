@@ -35,7 +35,7 @@ pub(crate) fn read<'a>(
     };
     // If any request has a TTL, the script has read the node's time to check the request's deadline, and appends that time as the last
     // entry.
-    let has_time = items.clone().any(|item| item.request.ttl().is_some());
+    let has_time = items.clone().any(|item| item.request.key_ttl().is_some());
     if entries.len() != items.len() + usize::from(has_time) {
         let count = entries.len();
         return Err(Fault::protocol(format!(
@@ -77,7 +77,7 @@ fn decode_answer(entry: Value, request: &Request) -> Answer {
         Value::Integer(ANSWER_OTHER_INCARNATION) if !request.is_unconditional() => {
             return Err(Fault::OtherMemory);
         }
-        Value::Integer(ANSWER_TOO_LATE) if request.ttl().is_some() => return Err(Fault::TooLate),
+        Value::Integer(ANSWER_TOO_LATE) if request.key_ttl().is_some() => return Err(Fault::TooLate),
         _ if request.is_write() => outcome_of_write(&entry, request)?,
         Value::Integer(number) => outcome_of_number(*number, &request.operation)?,
         Value::List(fields) => outcome_of_list(fields, &request.operation),

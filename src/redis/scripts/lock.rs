@@ -374,19 +374,22 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     to.extend_from_slice(&owner);
     match request.operation {
         Operation::Acquire(Acquire {
-            ttl,
+            key_ttl,
             counting,
             share,
             overtakes,
             ..
         }) => {
-            ttl_and_share(ttl, share, overtakes, to);
+            ttl_and_share(key_ttl, share, overtakes, to);
             numeric_fields_of_write(item, target, counting.map(|counting| (counting, above_floor)), to);
         }
         Operation::Repair {
-            ttl, share, counting, ..
+            key_ttl,
+            share,
+            counting,
+            ..
         } => {
-            ttl_and_share(ttl, share, true, to);
+            ttl_and_share(key_ttl, share, true, to);
             numeric_fields_of_write(
                 item,
                 target,
@@ -399,8 +402,8 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             numeric_fields_of_write(item, target, None, to);
         }
         // A reader or a permit needs no share here: the script finds the owner's entry in the key by its token.
-        Operation::Extend { ttl, .. } => {
-            resp::digits(millis(ttl) as u64, to);
+        Operation::Extend { key_ttl, .. } => {
+            resp::digits(millis(key_ttl) as u64, to);
             end_of_text(item.detached_renewals_from(target).is_some().into(), to);
             time_window(item, target, to);
         }

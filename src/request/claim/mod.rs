@@ -126,6 +126,11 @@ impl Claim {
         self.is_responsible && !self.origin.is_inherited()
     }
 
+    /// Returns whether the keys have expired, on every node that executed the requests within their timeouts.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.requester.tracked.lock().expired_at <= Instant::now()
+    }
+
     pub(crate) fn has_min_hold_left(&self) -> bool {
         self.keep_until.and_then(time_left).is_some()
     }
@@ -147,7 +152,7 @@ impl Claim {
     pub(crate) fn extend(&mut self, settings: &LockSettings, timeout: Duration) -> Round {
         self.move_to_latest_view();
         // The cleanup must outlast keys that have the longer TTL of a lengthened lease (E9).
-        self.requester.ttl = self.requester.ttl.max(settings.ttl);
+        self.requester.key_ttl = self.requester.key_ttl.max(settings.key_ttl);
         self.requester.extend(settings, timeout, None)
     }
 
@@ -259,7 +264,8 @@ impl PendingClaim {
         }
         let request = requester.request(Operation::Acquire(Acquire {
             owner,
-            ttl: settings.ttl,
+            key_ttl: settings.key_ttl,
+            lease_ttl: settings.lease_ttl,
             counting: settings
                 .fencing
                 .then(|| requester.counting(settings, requester.started)),

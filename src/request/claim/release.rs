@@ -191,12 +191,18 @@ impl GivenUpKey {
             tracked,
             nodes,
             cleanup,
-            ttl,
+            key_ttl,
             release_timeout,
             ..
         } = &self.requester;
         let node = &nodes[number];
-        let mut leftover = Leftover::new(tracked, NodeId::of(node), &self.request, *ttl, *release_timeout);
+        let mut leftover = Leftover::new(
+            tracked,
+            NodeId::of(node),
+            &self.request,
+            *key_ttl,
+            *release_timeout,
+        );
         leftover.in_flight = in_flight.map(Box::new);
         leftover.latch = latch;
         leftover.listener = self.listener.clone();

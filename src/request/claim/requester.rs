@@ -18,8 +18,8 @@ use crate::request::outstanding::Outstanding;
 use crate::request::round::{Round, ask};
 use crate::request::voters::nodes::Nodes;
 
-/// A release waits at least this long for a node (or for the TTL, if that is shorter), even if the request timeout is shorter.
-/// A late confirmation is more useful to the caller than an uncertain outcome.
+/// A release waits at least this long for a node (or for the lease TTL, if that is shorter), even if the
+/// request timeout is shorter. A late confirmation is more useful to the caller than an uncertain outcome.
 const MIN_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Dropping a requester deletes nothing: that is the job of the `Claim` or `PendingClaim` that wraps it. An attach uses a bare requester
@@ -36,7 +36,8 @@ pub(crate) struct Requester {
     pub(super) counts_in_table: bool,
     /// The lease's fencing token. A repair raises the node's counter to this token.
     token: Option<FencingToken>,
-    pub(super) ttl: Duration,
+    /// The longest key TTL that the requests may have carried.
+    pub(super) key_ttl: Duration,
     pub(crate) release_timeout: Duration,
     /// The time just before the first request was sent. The minimum hold counts from here.
     pub(super) started: Instant,
@@ -56,7 +57,7 @@ impl Requester {
         // The keys of a detached lease exist without any request of this client.
         tracked
             .lock()
-            .may_last_until(started + acquire_timeout(&nodes, settings) + settings.ttl);
+            .may_last_until(started + acquire_timeout(&nodes, settings) + settings.key_ttl);
         Requester {
             context: context.clone(),
             cleanup: cleanup.clone(),
@@ -64,10 +65,10 @@ impl Requester {
             share: settings.kind.share(owner.permit()),
             counts_in_table: settings.counts_in_table,
             token: None,
-            ttl: settings.ttl,
+            key_ttl: settings.key_ttl,
             release_timeout: settings
                 .request_timeout
-                .max(settings.ttl.min(MIN_RELEASE_TIMEOUT)),
+                .max(settings.lease_ttl.min(MIN_RELEASE_TIMEOUT)),
             started,
             nodes,
         }
@@ -127,7 +128,8 @@ impl Requester {
     ) -> Round {
         let extend = Operation::Extend {
             owner: self.owner(),
-            ttl: settings.ttl,
+            key_ttl: settings.key_ttl_at(self.started.elapsed()),
+            lease_ttl: settings.lease_ttl,
             is_guarded: settings.guard.is_some(),
             attach_guard,
             is_long_retry: timeout > settings.request_timeout,
@@ -141,7 +143,7 @@ impl Requester {
     pub(crate) fn repair(&self, node: usize, settings: &LockSettings) -> Outstanding {
         let repair = Operation::Repair {
             owner: self.owner(),
-            ttl: settings.ttl,
+            key_ttl: settings.key_ttl_at(self.started.elapsed()),
             share: self.share,
             counting: self
                 .token
@@ -172,7 +174,7 @@ impl Requester {
 
     /// Assumes that another client has just renewed the keys.
     pub(crate) fn assume_renewed(&self) {
-        self.tracked.lock().may_last_until(Instant::now() + self.ttl);
+        self.tracked.lock().may_last_until(Instant::now() + self.key_ttl);
     }
 
     /// Returns a requester for the same keys through another client, which learns what this client knows of them (L13).
@@ -228,5 +230,5 @@ impl Requester {
 /// trip (N9).
 pub(super) fn acquire_timeout(nodes: &Nodes, settings: &LockSettings) -> Duration {
     let round_trips = if nodes.members().len() < nodes.len() { 2 } else { 1 };
-    (round_trips * settings.request_timeout).min(settings.ttl)
+    (round_trips * settings.request_timeout).min(settings.lease_ttl)
 }

@@ -52,7 +52,7 @@ impl Leftover {
         tracked: &Arc<TrackedKey>,
         node: NodeId,
         deletion: &Request,
-        ttl: Duration,
+        key_ttl: Duration,
         timeout: Duration,
     ) -> Leftover {
         let gauge = GaugeGuard::leftover();
@@ -67,7 +67,7 @@ impl Leftover {
             tracked: tracked.clone(),
             node,
             request,
-            expired_at: last_write.map_or(state.expired_at, |last| state.expired_at.max(last + ttl)),
+            expired_at: last_write.map_or(state.expired_at, |last| state.expired_at.max(last + key_ttl)),
             timeout: timeout.max(MIN_TIMEOUT),
             latch: None,
             listener: None,

@@ -146,7 +146,7 @@ pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
             let counting = fencing.map(|(fencing, token)| (counting(fencing), token));
             Operation::Repair {
                 owner,
-                ttl,
+                key_ttl: ttl,
                 share: None,
                 counting,
             }
@@ -162,7 +162,8 @@ pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
             guarded: is_guarded,
         } => Operation::Extend {
             owner,
-            ttl,
+            key_ttl: ttl,
+            lease_ttl: ttl,
             is_guarded,
             attach_guard: None,
             is_long_retry: false,

@@ -51,20 +51,27 @@ fn action_for(operation: &Operation) -> Action {
     let release = |notice, keep_until| Action::Release { notice, keep_until };
     match *operation {
         Operation::Acquire(Acquire {
-            ttl, counting, guard, ..
+            key_ttl: ttl,
+            counting,
+            guard,
+            ..
         }) => Action::Acquire {
             ttl,
             fencing: counting.map(fencing),
             guard,
         },
-        Operation::Repair { ttl, counting, .. } => {
+        Operation::Repair {
+            key_ttl: ttl,
+            counting,
+            ..
+        } => {
             let fencing = counting.map(|(counting, token)| (fencing(counting), token));
             Action::Heal { ttl, fencing }
         }
         Operation::Reserve { ttl, .. } => Action::Heal { ttl, fencing: None },
         Operation::Raise { token, .. } => Action::Raise { token },
         Operation::Extend {
-            ttl,
+            key_ttl: ttl,
             is_guarded: guarded,
             ..
         } => Action::Extend { ttl, guarded },

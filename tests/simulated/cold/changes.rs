@@ -96,7 +96,7 @@ impl World {
     }
 
     /// Makes a change, or completes it, on healthy nodes.
-    fn change(&mut self, target: &[usize]) {
+    pub(super) fn change(&mut self, target: &[usize]) {
         let is_done = self.start_proposer(target).1;
         self.pass_until(10 * self.plan.window + 20_000, World::is_quiet);
         assert!(

@@ -20,6 +20,7 @@
 //! | `rescues.rs` | a scenario with one holder, whose runtime stalls at the worst times |
 //! | `passing_states.rs` | a scenario in which a client connects during a failover or a setup |
 //! | `names.rs` | a scenario and directed runs in which a host name has several addresses |
+//! | `long_keys.rs` | a scenario with one holder, whose TTL exceeds the guard window, and one fault |
 //! | `gate.rs` | stalls a client's runtime |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
@@ -67,6 +68,7 @@ mod heartbeats;
 mod jobs;
 mod latency;
 mod ledger;
+mod long_keys;
 mod long_lists;
 mod many_leases;
 mod multi_locks;

@@ -55,6 +55,7 @@ pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Repor
     let builder = locking::with_times(
         nodes::builder_for(&arguments.existing)?
             .name(client_name)
+            .short_keys()
             .passing_states_within(Some(Duration::MAX))
             .for_resources([name]),
         &arguments.times,

@@ -8,7 +8,7 @@ pub(crate) mod once;
 
 use std::time::Duration;
 
-use quorlock::cli::command_to_store_window;
+use quorlock::cli::{BuilderExt, command_to_store_window};
 use quorlock::testbed::Testbed;
 use quorlock::{Lease, Occurrence, Redlock};
 
@@ -214,7 +214,8 @@ async fn connect(arguments: &Run, urls: &[String], is_once: bool) -> Result<Redl
         &arguments.resource,
         &arguments.lock,
         command::client_name("run", &arguments.job.command),
-    )?;
+    )?
+    .short_keys();
     if arguments.testbed {
         // These temporary servers were started for this run and cannot have lost any locks, so skip the restart guard.
         builder = builder.restart_guard(false);

@@ -6,6 +6,7 @@ mod counters;
 mod holding;
 mod jobs;
 mod kinds;
+mod long_keys;
 mod urls;
 mod waiting;
 

@@ -72,7 +72,9 @@ pub(super) fn send(lease: &SharedLease, key: Key<'_>, set: Option<SetMark>) -> R
     let request = Request::new(lease.key.clone(), mark);
     lease.send(
         &request,
-        settings.request_timeout.max(settings.ttl.min(ALL_NODES_TIMEOUT)),
+        settings
+            .request_timeout
+            .max(settings.lease_ttl.min(ALL_NODES_TIMEOUT)),
     )
 }
 

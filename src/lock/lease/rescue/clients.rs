@@ -53,15 +53,16 @@ impl FirstClient {
     }
 }
 
-pub(crate) struct Clients {
+/// The first client of one lease, and the second client once that client has rescued the lease.
+pub(crate) struct LeaseClients {
     pub(crate) first: FirstClient,
     /// The second client, and when it has got the lease. Set while the lease's state is locked.
     pub(super) second: OnceLock<(Context, Moment)>,
 }
 
-impl Clients {
-    pub(crate) fn new(first: Context) -> Clients {
-        Clients {
+impl LeaseClients {
+    pub(crate) fn new(first: Context) -> LeaseClients {
+        LeaseClients {
             first: FirstClient(first),
             second: OnceLock::new(),
         }

@@ -98,7 +98,7 @@ impl Rescue<SharedLease> for Monitor {
             }
         });
         // The next check lets go of the second client.
-        self.watch(lease.ttl());
+        self.watch(lease.lease_ttl());
     }
 }
 
@@ -194,7 +194,10 @@ impl Monitor {
             .filter(|lease| self.max_stall.is_some() || !lease.clients.has_second())
             .filter(|lease| lease.is_held() && lease.settings().watchdog)
             .collect();
-        let shortest = leases.iter().map(|lease| self.interval_for(lease.ttl())).min();
+        let shortest = leases
+            .iter()
+            .map(|lease| self.interval_for(lease.lease_ttl()))
+            .min();
         self.interval_ms.store(shortest.unwrap_or(NEVER), SeqCst);
         self.schedule_check(state);
         leases
@@ -281,7 +284,7 @@ fn obstacles(client: &Context, lease: &SharedLease) -> Option<String> {
 
 /// Keeps the cause for the lease's loss. Warns once the second client has had the time to connect.
 fn record_failure(state: &mut State, lease: &SharedLease, faults: String) {
-    if lease.remaining() < lease.ttl() / 3 && !std::mem::replace(&mut state.is_failure_logged, true) {
+    if lease.remaining() < lease.lease_ttl() / 3 && !std::mem::replace(&mut state.is_failure_logged, true) {
         log::warn!(
             target: LOG_TARGET,
             resource = &*lease.resource,

@@ -9,7 +9,7 @@
 //! Released
 //! ```
 //!
-//! While the lease is `Held`, its *deadline* is the time until which a quorum of nodes is known to keep the key. A confirmed extension
+//! While the lease is `Held`, its *deadline* is the time until which a quorum's votes are trusted. A confirmed extension
 //! moves the deadline later. A maximum hold, or a node's clock that jumps forward, moves it earlier.
 //!
 //! [`SharedLease`](super::shared::SharedLease) keeps this state behind its one mutex and passes in the current time.
@@ -105,8 +105,9 @@ struct LastConfirmed {
     deadline: Moment,
     /// The total time for which this machine had been suspended by then.
     slept: Duration,
-    /// The longest TTL confirmed so far. `settings` may already ask for a longer TTL.
-    ttl: Duration,
+    /// The longest TTLs confirmed so far. `settings` may already ask for longer ones.
+    lease_ttl: Duration,
+    key_ttl: Duration,
 }
 
 /// An extension that was sent to the nodes.
@@ -114,8 +115,10 @@ pub(super) struct Extension<'a, V> {
     pub(super) view: &'a V,
     /// The time just before the extension was sent.
     pub(super) sent: Moment,
-    pub(super) ttl: Duration,
-    /// The TTL minus the allowance for clock drift.
+    pub(super) lease_ttl: Duration,
+    /// As in the lease's settings. The maximum hold may have shortened the time that was sent.
+    pub(super) key_ttl: Duration,
+    /// The lease TTL minus the allowance for clock drift.
     pub(super) validity: Duration,
 }
 
@@ -161,7 +164,8 @@ impl<K, V: NodeView> LeaseState<K, V> {
             last_confirmed: LastConfirmed {
                 deadline,
                 slept,
-                ttl: settings.ttl,
+                lease_ttl: settings.lease_ttl,
+                key_ttl: settings.key_ttl,
             },
             renewals: 0,
             last_failure: None,
@@ -181,7 +185,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
     pub(super) fn change_settings<T>(&mut self, change: impl FnOnce(&mut LockSettings) -> T) -> T {
         let result = change(&mut self.settings);
         debug_assert!(
-            self.settings.ttl >= self.last_confirmed.ttl,
+            self.settings.lease_ttl >= self.last_confirmed.lease_ttl,
             "a lease's TTL never shrinks"
         );
         if let Some(end) = self.max_hold_end() {
@@ -282,8 +286,12 @@ impl<K, V: NodeView> LeaseState<K, V> {
         &self.view
     }
 
-    pub(super) fn confirmed_ttl(&self) -> Duration {
-        self.last_confirmed.ttl
+    pub(super) fn confirmed_lease_ttl(&self) -> Duration {
+        self.last_confirmed.lease_ttl
+    }
+
+    pub(super) fn confirmed_key_ttl(&self) -> Duration {
+        self.last_confirmed.key_ttl
     }
 
     pub(super) fn renewals(&self) -> u64 {
@@ -324,9 +332,10 @@ impl<K, V: NodeView> LeaseState<K, V> {
         self.last_confirmed = LastConfirmed {
             deadline: self.deadline,
             slept,
-            ttl: self.last_confirmed.ttl.max(extension.ttl),
+            lease_ttl: self.last_confirmed.lease_ttl.max(extension.lease_ttl),
+            key_ttl: self.last_confirmed.key_ttl.max(extension.key_ttl),
         };
-        self.settings.ttl_confirmed(extension.ttl);
+        self.settings.ttl_confirmed(extension.lease_ttl);
         self.renewals += 1;
         self.last_failure = None;
         self.failed_rescue = None;

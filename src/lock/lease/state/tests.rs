@@ -56,7 +56,7 @@ impl Fixture {
             ..TestView::default()
         };
         let settings = LockSettings {
-            ttl: secs(10),
+            lease_ttl: secs(10),
             validity: secs(9),
             ..LockOptions::default().settings().unwrap()
         };
@@ -114,7 +114,8 @@ fn extension(view: &TestView, sent: Moment) -> Extension<'_, TestView> {
     Extension {
         view,
         sent,
-        ttl: secs(10),
+        lease_ttl: secs(10),
+        key_ttl: secs(10),
         validity: secs(9),
     }
 }
@@ -216,12 +217,14 @@ fn late_renewal_changes_nothing() {
 #[test]
 fn longer_ttl_counts_once_confirmed() {
     let mut lease = Fixture::new();
-    lease.state.change_settings(|settings| settings.ttl = secs(20));
-    assert_eq!(lease.state.settings().ttl, secs(20));
-    assert_eq!(lease.state.confirmed_ttl(), secs(10));
+    lease
+        .state
+        .change_settings(|settings| settings.lease_ttl = secs(20));
+    assert_eq!(lease.state.settings().lease_ttl, secs(20));
+    assert_eq!(lease.state.confirmed_lease_ttl(), secs(10));
     let now = lease.at(1);
     let longer = Extension {
-        ttl: secs(20),
+        lease_ttl: secs(20),
         validity: secs(19),
         ..extension(&lease.view, now)
     };
@@ -230,7 +233,10 @@ fn longer_ttl_counts_once_confirmed() {
         .record_renewal(&longer, [(0, ZERO), (1, ZERO)], now, ZERO);
     // An extension with the old TTL was still in flight.
     lease.renew(2, &[0, 1]);
-    assert_eq!((lease.state.confirmed_ttl(), lease.deadline()), (secs(20), 20));
+    assert_eq!(
+        (lease.state.confirmed_lease_ttl(), lease.deadline()),
+        (secs(20), 20)
+    );
 }
 
 #[test]

@@ -339,11 +339,18 @@ impl Drop for BatchGuard<'_> {
 /// Returns the kind of vote that a request asks for. `None` for requests that need no recent heartbeat, such as releases.
 fn vote_of(operation: &Operation) -> Option<VoteKind> {
     match *operation {
-        Operation::Acquire(Acquire { ttl, guard, .. }) => Some(VoteKind::Grant {
-            ttl,
+        Operation::Acquire(Acquire { lease_ttl, guard, .. }) => Some(VoteKind::Grant {
+            lease_ttl,
             is_guarded: guard.is_some(),
         }),
-        Operation::Extend { ttl, is_guarded, .. } => Some(VoteKind::Renewal { ttl, is_guarded }),
+        Operation::Extend {
+            lease_ttl,
+            is_guarded,
+            ..
+        } => Some(VoteKind::Renewal {
+            lease_ttl,
+            is_guarded,
+        }),
         // No wildcard, so that a new operation needs a decision here.
         Operation::Repair { .. } | Operation::Raise { .. } | Operation::Reserve { .. } => None,
         Operation::Release { .. } | Operation::Delete(_) | Operation::ChangeQueue(_) => None,
