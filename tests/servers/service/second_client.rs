@@ -288,6 +288,24 @@ async fn connections(node: &TestNode, age: Duration) -> Vec<u64> {
     old.map(|line| number(line, "id=")).collect()
 }
 
+/// Each rescue would otherwise leave a thread and its connections behind, for as long as the keys may live.
+#[tokio::test]
+async fn the_second_client_ends_although_a_dead_node_may_have_a_long_key() {
+    const WINDOW: Duration = Duration::from_secs(6);
+    let testbed = Testbed::start(3).await.unwrap();
+    let (dead, live) = (&testbed.nodes()[0], &testbed.nodes()[1]);
+    let builder = common::builder().urls(testbed.urls()).guard_window(WINDOW);
+    let builder = builder.ttl(Duration::from_hours(1)).node_budget(WINDOW / 2);
+    let (service, lease) = Service::holding(builder).await;
+    dead.kill().await.unwrap();
+    is_renewed_after(service, &lease).await;
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    eventually("only the test's own connection is left", async || {
+        connections(live, Duration::ZERO).await.len() == 1
+    })
+    .await;
+}
+
 /// Subscribing costs more than a renewal, and would use up the time that the other leases of a rescue have left.
 #[tokio::test]
 async fn the_second_client_subscribes_a_second_after_the_rescue() {

@@ -56,4 +56,5 @@ async fn an_info_that_is_too_long_names_the_cure() {
     let checked = cli::check_up(builder().connect_timeout(Duration::from_secs(5))).await;
     let findings = format!("{:?}", checked.unwrap().findings);
     assert!(findings.contains("CONFIG RESETSTAT"), "{findings}");
+    assert!(!findings.contains("scheme and port"), "{findings}");
 }

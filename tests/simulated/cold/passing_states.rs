@@ -163,6 +163,21 @@ fn connect_waits_for_a_passing_state_as_long_as_its_caller_would() {
     simulation.run_many();
 }
 
+/// The sentinels have named that server, so its address is no mistake, and a slow failover is an outage.
+#[test]
+fn a_caller_without_a_limit_outlasts_minutes_in_which_the_sentinels_name_a_replica() {
+    let mut world = PassingState::Replica.world(Rng::with_seed(0), Rc::default());
+    add_sentinels(&mut world);
+    let outcome = start_connecting(&mut world, &[], |builder| {
+        builder
+            .urls([sentinel::url(SERVICE)])
+            .connect_within(Duration::MAX)
+    });
+    world.pass(2 * MINUTE);
+    PassingState::Replica.set(&mut world, false);
+    finish(&mut world, &outcome).0.unwrap();
+}
+
 #[test]
 fn a_server_that_is_listed_twice_is_refused_at_once_beside_a_passing_state() {
     let mut world = PassingState::Replica.world(Rng::with_seed(0), Rc::default());
