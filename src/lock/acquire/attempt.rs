@@ -73,6 +73,9 @@ impl AcquireCall {
             else {
                 return outcome;
             };
+            // The permits that this client has passed over count, too, or two suggestions could alternate.
+            let passed_over = wanted.filter(|wanted| *wanted != search.permit);
+            skipped += passed_over.map_or(0, |wanted| distance(wanted, search.permit, limit));
             skipped += distance(search.permit, next, limit);
             if skipped >= limit {
                 return outcome;

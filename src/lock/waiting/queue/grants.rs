@@ -19,6 +19,8 @@ pub(super) struct Grant {
     pub(super) entry: Option<Entry>,
     /// When to remove that entry, unless the release has done so.
     pub(super) leaves_at: Option<Instant>,
+    /// Whether a release deletes the key. A detached lease and a minimum hold leave the key on the nodes.
+    pub(super) is_deleted: bool,
 }
 
 #[derive(Default)]

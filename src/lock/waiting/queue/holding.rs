@@ -45,6 +45,7 @@ impl LocalQueue {
             location: winner.location.filter(|_| self.id.kind == Kind::Exclusive),
             entry,
             leaves_at: (entry.is_some() && self.has_seen_others()).then(|| now + self.turn()),
+            is_deleted: false,
         })
     }
 
@@ -55,10 +56,10 @@ impl LocalQueue {
         expects_contention: bool,
         now: Instant,
     ) -> ReleaseEffects {
-        let (since, entry) = self
-            .grants
-            .get_mut(holder)
-            .map_or((now, None), |holder| (holder.since, holder.entry.take()));
+        let (since, entry) = self.grants.get_mut(holder).map_or((now, None), |holder| {
+            holder.is_deleted = true;
+            (holder.since, holder.entry.take())
+        });
         let entry = entry.filter(|entry| !self.entry.is_shared_with(entry));
         let hold_and_handover = now - since + self.round_trip;
         // An uncontended lock must allocate nothing for this.
@@ -110,7 +111,7 @@ impl LocalQueue {
         let Some(holder) = self.grants.remove(holder) else {
             return;
         };
-        if self.has_several_permits() {
+        if self.has_several_permits() && holder.is_deleted {
             self.pass_permit_on(holder.permit, now);
         } else {
             self.schedule.released(holder.permit, now);

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::head::HeadState;
 use super::waiters::Role;
-use super::{AttemptPlan, LINGER, LocalQueue};
+use super::{AttemptPlan, InboxState, LINGER, LocalQueue};
 use crate::node::Entry;
 
 impl LocalQueue {
@@ -30,6 +30,11 @@ impl LocalQueue {
             self.waiters.set_role(follower, Role::FollowsHolder(permit));
             self.waiters.wake(follower);
             self.schedule.last_release = Some(now);
+            // The follower may be cancelled, or yield to the head's entry. If the nodes wake the head in that
+            // case, a further attempt would only take permits from lighter clients.
+            if self.inbox == InboxState::Closed || !self.schedule.relies_on_inbox() {
+                self.schedule.ask_by(now);
+            }
         } else {
             self.grants.remember_release(permit);
             self.schedule.released(permit, now);

@@ -91,6 +91,11 @@ impl Schedule {
         self.contention_delay = delay;
     }
 
+    /// Returns whether the nodes have stored the entry of the last refused attempt, and so send wake-ups.
+    pub(super) fn relies_on_inbox(&self) -> bool {
+        matches!(self.signal, Some(Signal::Inbox))
+    }
+
     pub(super) fn has_many_contenders(&self) -> bool {
         !self.contention_delay.is_zero()
     }

@@ -8,7 +8,7 @@ use super::head::TIME_TO_BE_POLLED;
 use super::*;
 use crate::lock::deadline::Deadline;
 use crate::lock::waiting::Retry;
-use crate::node::ParkedGrant;
+use crate::node::{OwnerToken, ParkedGrant};
 use crate::options::Wait;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -47,10 +47,14 @@ struct Driver {
 
 impl Driver {
     fn new() -> Driver {
+        Driver::of(Kind::Exclusive)
+    }
+
+    fn of(kind: Kind) -> Driver {
         let id = Identity {
             client: ClientId::new(1),
             number: 1,
-            kind: Kind::Exclusive,
+            kind,
             ttl: TTL,
             request_timeout: TTL / 10,
         };
@@ -66,6 +70,14 @@ impl Driver {
         let mut driver = Driver::new();
         let first = driver.join(1, Duration::ZERO);
         assert_eq!(driver.poll(&first), Some(1));
+        driver.refuse(&first);
+        let second = driver.join(2, Duration::ZERO);
+        assert_eq!((driver.poll(&first), driver.poll(&second)), (None, None));
+        (driver, first, second)
+    }
+
+    /// Refuses the task's attempt because of a holder. No further attempt is due before the TTL is over.
+    fn refuse(&mut self, task: &Task) {
         let refusal = RefusedAttempt {
             cause: Cause::Holder,
             holder: None,
@@ -84,10 +96,23 @@ impl Driver {
             next_backoff: TTL,
             longest: TTL,
         };
-        driver.event(|queue, now| queue.refused(first.position, &refusal, delays, now));
-        let second = driver.join(2, Duration::ZERO);
-        assert_eq!((driver.poll(&first), driver.poll(&second)), (None, None));
-        (driver, first, second)
+        self.event(|queue, now| queue.refused(task.position, &refusal, delays, now));
+    }
+
+    /// Returns the number of a new holder of this permit.
+    fn grant(&mut self, permit: u16) -> u64 {
+        let winner = Winner {
+            owner: OwnerToken::random().with_permit(permit),
+            entry: None,
+            location: None,
+            round_trip: Duration::ZERO,
+        };
+        self.event(|queue, now| queue.granted(winner, now))
+    }
+
+    fn release(&mut self, holder: u64) {
+        self.event(|queue, now| queue.releasing(holder, false, now));
+        self.event(|queue, now| queue.released(holder, now));
     }
 
     fn event<R>(&mut self, event: impl FnOnce(&mut LocalQueue, Instant) -> R) -> R {
@@ -285,4 +310,31 @@ fn only_the_last_task_removes_the_entry() {
     assert_eq!(driver.sent, [QueueChange::Leave(entry)]);
     assert!(driver.queue.is_unused());
     assert_eq!(driver.queue.next_timeout(driver.now), None);
+}
+
+#[test]
+fn the_head_asks_again_for_a_permit_that_a_cancelled_follower_has_left() {
+    let mut driver = Driver::of(Kind::Permit(4));
+    let holder = driver.grant(2);
+    let (head, follower) = (driver.join(1, Duration::ZERO), driver.join(2, Duration::ZERO));
+    assert_eq!((driver.poll(&head), driver.poll(&follower)), (Some(1), None));
+    driver.release(holder);
+    assert!(follower.take_wake_up());
+    driver.leave(&follower);
+    // The nodes have executed this attempt before the release.
+    driver.refuse(&head);
+    assert_eq!(driver.poll(&head), Some(1));
+}
+
+#[test]
+fn the_first_guess_is_a_released_permit_but_not_one_whose_key_stays() {
+    const RANDOM: u16 = 1;
+    let mut driver = Driver::of(Kind::Permit(4));
+    let (kept, released) = (driver.grant(2), driver.grant(3));
+    let guess = |driver: &mut Driver| driver.event(|queue, now| queue.begin_search(None, false, RANDOM, now));
+    // A minimum hold or a detached lease ends without a deletion.
+    driver.event(|queue, now| queue.released(kept, now));
+    assert_eq!(guess(&mut driver), RANDOM);
+    driver.release(released);
+    assert_eq!(guess(&mut driver), 3);
 }
