@@ -84,6 +84,12 @@ impl Drop for RescuingClient {
     fn drop(&mut self) {
         let client = self.0.clone();
         let runtime = &self.0.inner.context.runtime;
-        runtime.stop_after(async move { client.shutdown_within(Duration::MAX).await });
+        runtime.stop_after(async move {
+            // A dead node's long key could keep this thread for hours, and each rescue would add a thread.
+            // So after one window, only a deletion that no quorum has confirmed is still awaited (L13).
+            if !client.shutdown_within(client.inner.defaults().own_window()).await {
+                let _ = client.drain(Duration::MAX).await;
+            }
+        });
     }
 }
