@@ -8,6 +8,7 @@ use crate::node::{Advice, Fault, GuardAdvice, Permission, Unfit};
 use crate::protocol::node::fault::reason::Cause;
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::wire::fault::ErrKind;
+use crate::redis::wire::resp::LONG_STRING;
 
 pub(crate) const MEMORY_ADVICE: &str = "give the server more memory, and look for keys without an expiry";
 const UPGRADE_ADVICE: &str = "upgrade this client, or give all clients another key prefix; delete the key only if no later version has written it";
@@ -192,6 +193,9 @@ fn advice(fault: &Fault) -> &'static str {
         }
         Fault::Server { .. } => {
             "the reply comes from the server or its proxy: try the same address and user with redis-cli"
+        }
+        Fault::Protocol { .. } if fault.to_string().contains(LONG_STRING) => {
+            "run CONFIG RESETSTAT on the server, and let its scripts begin each error with a fixed word"
         }
         Fault::Protocol { .. } => {
             "correct the scheme and port in the URL, so that they lead to a Redis or Valkey master"

@@ -24,7 +24,7 @@ const MAX_ENTRIES: usize = 65_536;
 const MAX_DEPTH: usize = 5;
 
 /// Of the replies that are a single string, only `INFO` grows beyond the limit on a working server.
-const LONG_STRING: &str = "a string of over 1 MiB. If the server's INFO is that long, because scripts have returned many \
+pub(crate) const LONG_STRING: &str = "a string of over 1 MiB. If the server's INFO is that long, because scripts have returned many \
                            different errors, run CONFIG RESETSTAT there";
 
 /// A reply, or an entry of one.
