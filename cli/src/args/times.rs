@@ -21,7 +21,7 @@ pub(crate) struct LockTimes {
     #[arg(skip)]
     pub(crate) is_ttl_given: bool,
     /// How long a node that was started or emptied gives no locks: this time, and up to 5s more. It must
-    /// cover the longest TTL of any client. A window stored by `quorlock window` replaces the default [default: 30s]
+    /// cover the longest lease of any client. A window stored by `quorlock window` replaces the default [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
     #[arg(conflicts_with = "no_restart_guard")]
     pub(crate) guard_window: Option<Duration>,

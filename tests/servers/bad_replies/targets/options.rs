@@ -147,7 +147,9 @@ async fn check(settings: &Settings) {
     else {
         panic!("asked for {request:?}");
     };
-    assert_eq!(asked, ttl);
+    // The guard window shortens only the lease. The maximum hold limits the keys, but not below the lease.
+    let key_ttl = settings.ttl.min(settings.max_hold.unwrap_or(Duration::MAX));
+    assert_eq!(whole_millis(asked), whole_millis(key_ttl).max(ttl));
     assert_eq!(fencing.is_some(), settings.fencing);
     if let Some(fencing) = fencing {
         assert!(
