@@ -49,8 +49,7 @@ impl RedlockBuilder {
     /// A failover or a setup passes through states that look like wrong settings: an address leads to a replica
     /// or to several masters, the sentinels do not know the group, or the cluster has no slots. If only such
     /// states are in the way, the call logs a warning, and waits [as for a node that is down](Self::connect_within).
-    /// If that wait has no limit, the call fails after a minute in those states, unless sentinels or a cluster
-    /// name the replica.
+    /// If that wait has no limit, the call fails after a minute in those states.
     ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.

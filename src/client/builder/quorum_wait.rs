@@ -39,7 +39,6 @@ pub(super) async fn wait_for_quorum(
         deadline: started + settings.timeout,
         grace_deadline: None,
         passing_deadline: None,
-        fails_over: set.fails_over,
     };
     // `connect` does not wait for the restart guard, hence zero. `Some` still makes it wait for the short check, on the first use
     // of a node list, that no other client uses these servers with a different list.
@@ -89,8 +88,6 @@ struct QuorumWait<'a> {
     grace_deadline: Option<Instant>,
     /// Once passing states have been the only obstacle: until when their end is awaited.
     passing_deadline: Option<Instant>,
-    /// Whether sentinels or a cluster name the masters.
-    fails_over: bool,
 }
 
 impl QuorumWait<'_> {
@@ -172,15 +169,6 @@ impl QuorumWait<'_> {
         } else {
             self.started + within
         });
-        // Sentinels and clusters name no wrong address, so a slow failover is an outage like any other.
-        if self.fails_over
-            && health
-                .nodes
-                .iter()
-                .any(|node| unfit(node) == Some(&Unfit::Replica))
-        {
-            limit = limit.max(self.started + self.settings.connect_within);
-        }
         if now < limit {
             self.warn_of_passing_states(health, limit - now);
         }
