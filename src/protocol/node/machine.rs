@@ -38,7 +38,7 @@
 //! 5. `use_connection` sees the new incarnation. It discards the old eligibility, and raises [`NodeMachine::epoch`], which voids the old
 //!    master's votes in attempts that are still being counted (M7). It then asks for a heartbeat.
 //! 6. That heartbeat makes the new incarnation eligible, and the node is up. The eligibility carries the *restart guard*, which the lock
-//!    script enforces by the server's clock: no new locks for one heartbeat period plus the longest allowed TTL, 35 s by default, from when
+//!    script enforces by the server's clock: no new locks for one heartbeat period plus the guard window, 35 s by default, from when
 //!    a client first saw the new master. By then, every client has left the old master, and every lock that it granted has expired (M2).
 //! 7. Renewals count sooner, after one heartbeat period. They are safe because no other client can get the lock during the guard.
 //!

@@ -97,11 +97,11 @@ pub enum Fault {
     },
     /// The TTL is longer than the [guard window](crate::docs::design::glossary) that the nodes store. A restarted node waits only about
     /// that long, so it could grant the lock again while it is still held. The vote does not count.
-    #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no TTL may be \
-         longer: a lease that is renewed can use a shorter TTL; otherwise give every client of this key prefix a longer \
+    #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no lease is \
+         trusted for longer: a lease that is renewed can use a shorter TTL; otherwise give every client of this key prefix a longer \
          QUORLOCK_GUARD_WINDOW, and then run `quorlock window` with that setting", seconds(*window))]
     BeyondWindow {
-        /// The longest allowed TTL.
+        /// The stored guard window.
         window: Duration,
     },
     /// The node was flushed, replaced or rolled back since this client last checked it. The node did not execute the
