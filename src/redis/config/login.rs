@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, TryFutureExt as _};
 
 use super::credentials::{Credentials, CredentialsProvider};
 use crate::node::{Fault, Reason};
@@ -13,7 +13,11 @@ use crate::redis::wire::stage::Stage;
 
 /// The credentials of one connection attempt. The default is for a node without a provider.
 #[derive(Default)]
-pub(crate) struct Login(Option<Box<Provided>>);
+pub(crate) struct Login {
+    provided: Option<Box<Provided>>,
+    /// What to say instead of `WRONGPASS` if the server rejects the URL's credentials.
+    rejection_hint: Option<&'static str>,
+}
 
 struct Provided {
     source: Source,
@@ -53,12 +57,16 @@ impl Source {
     }
 
     fn with(self, first: Answer<Credentials>, may_be_outdated: bool) -> Login {
-        Login(Some(Box::new(Provided {
+        let provided = Provided {
             source: self,
             first,
             may_be_outdated,
             replacement: OnceLock::new(),
-        })))
+        };
+        Login {
+            provided: Some(Box::new(provided)),
+            rejection_hint: None,
+        }
     }
 
     async fn read(&self) -> Result<Answer<Credentials>, Fault> {
@@ -80,10 +88,18 @@ impl Source {
 }
 
 impl Login {
+    /// Returns the login with the credentials in the node's URL.
+    pub(super) fn from_url(rejection_hint: Option<&'static str>) -> Login {
+        Login {
+            provided: None,
+            rejection_hint,
+        }
+    }
+
     /// Returns `config` with the credentials that the server has accepted, or else with the first ones to
     /// try.
     pub(crate) fn apply(&self, config: &Config) -> Config {
-        let Some(provided) = &self.0 else {
+        let Some(provided) = &self.provided else {
             return config.clone();
         };
         provided.source.configure(config, &provided.in_use().value)
@@ -91,7 +107,7 @@ impl Login {
 
     /// Returns how long the credentials are valid. `None` if they do not expire.
     pub(crate) fn valid_for(&self) -> Option<Duration> {
-        let provided = self.0.as_ref()?;
+        let provided = self.provided.as_ref()?;
         // Hedged dials share a login, so a connection may have either answer.
         let answers = [&provided.first, provided.in_use()];
         answers.into_iter().filter_map(Answer::remaining).min()
@@ -99,7 +115,7 @@ impl Login {
 
     /// Records that an open connection has logged in with the credentials of [`apply`](Self::apply).
     pub(crate) fn record_acceptance(&self) {
-        if let Some(provided) = &self.0 {
+        if let Some(provided) = &self.provided {
             provided.source.provider.record_acceptance(provided.in_use());
         }
     }
@@ -115,8 +131,13 @@ impl Login {
         T: Send + 'a,
         F: Future<Output = Result<T, Fault>> + Send + 'a,
     {
-        let Some(provided) = &self.0 else {
-            return Box::pin(log_in(config.clone()));
+        let Some(provided) = &self.provided else {
+            return Box::pin(
+                log_in(config.clone()).map_err(|fault| match (fault, self.rejection_hint) {
+                    (Fault::Auth { code: "WRONGPASS" }, Some(code)) => Fault::Auth { code },
+                    (other, _) => other,
+                }),
+            );
         };
         Box::pin(async move {
             let Provided { source, first, .. } = &**provided;

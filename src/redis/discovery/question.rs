@@ -27,7 +27,13 @@ impl Question {
     /// sentinel has its own credentials, so its authentication error must not look like the master's.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         match (self, fault) {
-            (Question::Service(_), Fault::Auth { .. }) => Fault::Auth {
+            // Any other code names its cause already.
+            (
+                Question::Service(_),
+                Fault::Auth {
+                    code: "NOAUTH" | "WRONGPASS",
+                },
+            ) => Fault::Auth {
                 code: "at a sentinel: check sentinelUsername and sentinelPassword in the URL, or --sentinel-password-file, which replaces that password",
             },
             (Question::Service(_), Fault::NoPermission { .. }) => Fault::lacking(SENTINEL_RIGHTS),

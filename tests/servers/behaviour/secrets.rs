@@ -128,6 +128,31 @@ async fn a_wrong_password_is_named_and_not_shown() {
     }
 }
 
+/// A program that puts a secret's file into a URL. The URL parser drops the line feed.
+#[tokio::test]
+async fn a_line_feed_in_a_url_is_named_only_if_the_password_is_rejected() {
+    let (testbed, urls) = guarded().await;
+    let with_line_feed = urls(&format!(":{RIGHT}\n@"));
+    Redlock::connect(&with_line_feed).await.unwrap();
+
+    let password = format!("{RIGHT}\n");
+    for node in testbed.nodes() {
+        common::tell(node, &["CONFIG", "SET", "requirepass", &password]).await;
+    }
+    let (error, seen) = refused(with_line_feed).await;
+    let message = error.to_string();
+    assert!(
+        message.contains("line feed") && message.contains("%0A"),
+        "{message}"
+    );
+    assert!(!seen.contains(RIGHT), "{seen}");
+    Redlock::connect(urls(&format!(":{RIGHT}%0A@"))).await.unwrap();
+
+    // A line feed after the whole URL only ends the line of a file.
+    let lines = urls(&format!(":{WRONG}@")).into_iter().map(|url| url + "\n");
+    assert_auth(&refused(lines.collect()).await.0, "WRONGPASS");
+}
+
 #[tokio::test]
 async fn a_missing_password_is_named() {
     let (_testbed, urls) = guarded().await;

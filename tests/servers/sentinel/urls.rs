@@ -118,6 +118,18 @@ async fn config_errors_are_reported_at_once() {
         refusal(&url.replace(":s3cret+@", "")).await,
         Fault::Auth { code: "NOAUTH" }
     );
+    // Only the password that has a line feed is blamed for it.
+    for (passwords, is_named) in [
+        ([":s3cret+@", "=other\n"], true),
+        ([":s3cret+\n@", "=other"], false),
+    ] {
+        let url = url
+            .replace(":s3cret+@", passwords[0])
+            .replace("=s3cret+", passwords[1]);
+        let message = refusal(&url).await.to_string();
+        assert!(message.contains("at a sentinel"), "{message}");
+        assert_eq!(message.contains("line feed"), is_named, "{message}");
+    }
 }
 
 /// This error takes the connect timeout, because the address may lead to another sentinel the next time.

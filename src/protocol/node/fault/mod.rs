@@ -218,7 +218,7 @@ pub enum Fault {
     /// Authentication is missing or wrong.
     #[error("authentication failed ({code})")]
     Auth {
-        /// `NOAUTH` or `WRONGPASS`; for a sentinel, a hint at its credentials.
+        /// `NOAUTH` or `WRONGPASS`, or a hint for a sentinel or for a URL that contains a line feed.
         code: &'static str,
     },
     /// The user lacks a permission (ACL).

@@ -21,7 +21,7 @@ use crate::redis::wire::address::{HostAndPort, shown};
 #[cfg(feature = "_tls")]
 use crate::redis::wire::config::Encryption;
 use crate::redis::wire::config::{Config, Location};
-use crate::redis::wire::node_url;
+use crate::redis::wire::node_url::{self, RejectionHints};
 use crate::redis::wire::precautions::Precautions;
 #[cfg(feature = "_tls")]
 use crate::redis::wire::tls::{Authorities, TlsClient, TlsError, TlsOptions};
@@ -47,6 +47,7 @@ pub struct NodeConfig {
     name: Arc<str>,
     config: Config,
     credentials: Option<CredentialsProvider>,
+    rejection_hints: RejectionHints,
     sentinel_login: node_url::Login,
     sentinel_credentials: Option<CredentialsProvider>,
     address_map: AddressMap,
@@ -110,11 +111,13 @@ impl NodeConfig {
     /// [`ConfigError::Url`] with the reason. The error quotes no part of the URL.
     pub fn from_url(text: &str) -> Result<Self, ConfigError> {
         let url = node_url::read(text)?;
+        let rejection_hints = node_url::rejection_hints(text, &url);
         let node = NodeConfig::new(url.config).ok_or_else(|| ConfigError::Url {
             shown: "".into(),
             reason: "it names no server".into(),
         })?;
         let node = NodeConfig {
+            rejection_hints,
             sentinel_login: url.sentinel_login,
             partitions: url.partitions,
             restart_guard: url.restart_guard,
@@ -136,6 +139,7 @@ impl NodeConfig {
             name: name_of(&config)?,
             config,
             credentials: None,
+            rejection_hints: RejectionHints::default(),
             sentinel_login: node_url::Login::default(),
             sentinel_credentials: None,
             address_map: AddressMap::new(),
@@ -439,9 +443,8 @@ impl NodeConfig {
             if let Some(announced) = master {
                 config.location = self.location_of(announced);
             }
-            let current = self
-                .logged_in(config, self.credentials.as_ref(), no_credentials)
-                .await?;
+            let (provider, hint) = (self.credentials.as_ref(), self.rejection_hints.of_node);
+            let current = self.logged_in(config, provider, hint, no_credentials).await?;
             self.with_current_tls(current, master).await
         })
     }
@@ -462,7 +465,7 @@ impl NodeConfig {
         };
         let provider = self.sentinel_credentials.as_ref();
         let current = self
-            .logged_in(config, provider, |error| {
+            .logged_in(config, provider, self.rejection_hints.of_sentinels, |error| {
                 format!("no credentials for the sentinels: {error}").into()
             })
             .await?;
@@ -484,11 +487,12 @@ impl NodeConfig {
         &self,
         config: Config,
         provider: Option<&CredentialsProvider>,
+        rejection_hint: Option<&'static str>,
         describe: fn(String) -> Reason,
     ) -> Result<Current, Fault> {
         let login = match provider {
             Some(provider) => self.source(provider, &config, describe).login().await?,
-            None => Login::default(),
+            None => Login::from_url(rejection_hint),
         };
         Ok(Current {
             config: login.apply(&config),

@@ -16,8 +16,15 @@ pub(crate) struct NodeUrl {
 }
 
 /// The user name and the password for a group's sentinels, which may differ from the master's.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) username: Option<String>,
     pub(crate) password: Option<String>,
+}
+
+/// What to say instead of `WRONGPASS` if the URL's credentials are rejected. `None` where the URL shows no cause.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct RejectionHints {
+    pub(crate) of_node: Option<&'static str>,
+    pub(crate) of_sentinels: Option<&'static str>,
 }
