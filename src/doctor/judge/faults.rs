@@ -186,7 +186,7 @@ fn advice(fault: &Fault) -> &'static str {
         }
         fault if fault.has_cause(Cause::SlowReply) => SLOW_ADVICE,
         Fault::Disconnected { .. } | Fault::ConnectionLost { .. } => {
-            "start the server, or correct its address or its `bind` setting; look for firewalls"
+            "start the server, or correct its address; over TCP, check its `bind` setting, and look for firewalls"
         }
         _ if ErrKind::of(fault) == Some(ErrKind::TooManyClients) => {
             "raise the server's maxclients, or close connections of other clients"
