@@ -11,13 +11,13 @@ use crate::common::Outcome;
 use crate::meter::Work;
 use crate::{Measured, Times};
 
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_WINDOW: Duration = Duration::from_secs(600);
 const LEADER_TTL: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Setup {
     Defaults,
-    LongTtl,
+    LongWindow,
     /// Each client leads an election of its own.
     Leaders,
     /// All clients campaign in one election.
@@ -32,7 +32,7 @@ impl Setup {
     fn name(self) -> String {
         match self {
             Setup::Defaults => "defaults".into(),
-            Setup::LongTtl => "a TTL of 10 min".into(),
+            Setup::LongWindow => "a guard window of 10 min".into(),
             Setup::Leaders => "`lead`, each a leader".into(),
             Setup::Standbys => "`lead`, standbys".into(),
             Setup::Sentinel => "a group with 3 sentinels".into(),
@@ -67,7 +67,7 @@ pub(crate) async fn measure(setup: Setup, count: usize, times: Times) -> Outcome
 
     let mut candidates = JoinSet::new();
     let client = || match setup {
-        Setup::LongTtl => builder(&urls).ttl(LONG_TTL).guard_window(LONG_TTL),
+        Setup::LongWindow => builder(&urls).ttl(LONG_WINDOW).guard_window(LONG_WINDOW),
         _ => builder(&urls),
     };
     let fleet = connect(count, client, |client| {

@@ -30,7 +30,7 @@ const PARTS: [&str; 3] = ["idle", "waiters", "permits"];
 /// The numbers of clients, in groups that run at the same time.
 const IDLE: &[&[(Setup, usize)]] = &[
     &[(Setup::Defaults, 1_000)],
-    &[(Setup::LongTtl, 1_000)],
+    &[(Setup::LongWindow, 1_000)],
     &[
         (Setup::Leaders, 100),
         (Setup::Standbys, 100),
