@@ -3,6 +3,7 @@
 mod algorithms;
 mod announced;
 mod forwarded;
+mod resumption;
 mod storms;
 mod system_store;
 
@@ -17,6 +18,9 @@ use quorlock::testbed::{Testbed, TestbedBuilder};
 use quorlock::{ConfigError, ConnectError, NodeConfig, Redlock, ReleaseOutcome, TlsError, TlsOptions};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 use tokio::time::timeout;
+
+/// The first byte of a TLS connection.
+const HANDSHAKE_RECORD: u8 = 0x16;
 
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -155,30 +159,6 @@ async fn custom_ca_is_trusted() {
     let tls = TlsOptions::new().ca_pem(encrypted.authority.pem());
     works(&encrypted.connect(&tls).await.unwrap()).await;
     encrypted.testbed.shutdown().await;
-}
-
-/// Such a server aborts a handshake that resumes a session.
-#[tokio::test]
-async fn server_without_session_cache_accepts_further_connections() {
-    let builder = Testbed::builder().nodes(1).arg("tls-session-caching", "no");
-    let encrypted = Encrypted::start_on(builder, &server("127.0.0.1"), true).await;
-    let (certificate, key) = encrypted.authority.issue("client");
-    let tls = TlsOptions::new()
-        .ca_pem(encrypted.authority.pem())
-        .client_pem(certificate, key);
-    let node = NodeConfig::from_url(&encrypted.urls()[0])
-        .unwrap()
-        .with_tls(&tls)
-        .unwrap();
-    for _ in 0..3 {
-        works(&common::builder().node(node.clone()).connect().await.unwrap()).await;
-    }
-    // The client would retry, so only the server shows a failed handshake.
-    let log = fs::read_to_string(encrypted.testbed.nodes()[0].folder().join("server.log")).unwrap();
-    assert!(
-        log.contains("Ready to accept") && !log.contains("Error accepting"),
-        "{log}"
-    );
 }
 
 #[tokio::test]

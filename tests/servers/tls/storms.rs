@@ -14,11 +14,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::forwarded::tls_port;
-use super::{Encrypted, server};
+use super::{Encrypted, HANDSHAKE_RECORD, server};
 use crate::transport::is_up;
-
-/// The first byte of a TLS connection.
-const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// What a forwarder does with new connections, and what it has seen of them.
 #[derive(Default)]
