@@ -306,6 +306,22 @@ async fn distant_nodes_leave_no_quorum_for_short_ttl() {
 }
 
 #[tokio::test]
+async fn advice_follows_the_ttl_that_the_guard_window_leaves() {
+    let (_testbed, urls) = with_far_nodes(2).await;
+    let options = ["--ttl=5m", "--connect-timeout=30s"];
+    let (_, told) = measured(&urls, &lasting("2s", &options)).await;
+    assert_eq!(told["node_budget_ms"], 3_000, "{told}");
+
+    let options = ["--ttl=5m", "--guard-window=9s", "--connect-timeout=30s"];
+    let (_, told) = measured(&urls, &lasting("2s", &options)).await;
+    let advice = findings(&told, "node_budget");
+    assert!(
+        advice.contains("the request timeout is 900ms") && advice.contains("Use a TTL and a guard window of"),
+        "{advice}"
+    );
+}
+
+#[tokio::test]
 async fn interrupted_bench_reports_and_cleans_up() {
     let testbed = paced().await;
     // The parts before the interrupted one take their full duration.

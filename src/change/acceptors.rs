@@ -168,7 +168,7 @@ impl Acceptors {
             .flatten()
             .filter_map(|snapshot| snapshot.agreement.window);
         let stored = stored.reduce(Window::strictest);
-        // Each client registers its longest TTL on the nodes, but the nodes may have lost that registration. The stored guard
+        // Each client registers its longest lease TTL on the nodes, but the nodes may have lost that registration. The stored guard
         // window bounds every lease even then.
         let stored_bound = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));
         let own_bound = (self.times.own_window.is_some() || stored.is_none()).then_some(self.times.window);

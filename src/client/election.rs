@@ -346,7 +346,7 @@ impl Election {
             key,
             inspector: redlock.inspector(partition),
             resource: resources.0.clone(),
-            guard: partition.under_window((**options).clone()).settings()?.guard,
+            guard: partition.settings_without_lease(options)?.guard,
             last: Default::default(),
         })
     }

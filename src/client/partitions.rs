@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use crate::lock::holders::ClientDirectory;
 use crate::lock::inspect::Watches;
 use crate::lock::waiting::LocalQueues;
-use crate::options::{ConfigError, LockOptions, LockSettings};
+use crate::options::{ConfigError, LockOptions, LockSettings, Purpose};
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::partition_of;
 use crate::request::cleanup::Cleanup;
@@ -47,6 +47,13 @@ impl Partition {
         options.under(self.context.set.connector.window())
     }
 
+    /// Returns the settings for a call that only observes a lock.
+    pub(super) fn settings_without_lease(&self, options: &LockOptions) -> Result<LockSettings, ConfigError> {
+        self.under_window(options.clone())
+            .with_purpose(Purpose::NoLease)
+            .settings()
+    }
+
     /// Returns the settings of a new lease with the client's `defaults`. They are validated only once, unless
     /// the guard window changes.
     pub(super) fn default_settings(&self, defaults: &LockOptions) -> Result<LockSettings, ConfigError> {
@@ -56,7 +63,7 @@ impl Partition {
         {
             return Ok(*settings);
         }
-        let settings = defaults.clone().under(window).for_new_lease().settings()?;
+        let settings = defaults.clone().under(window).settings()?;
         self.default_settings.get_or_init(|| (window, settings));
         Ok(settings)
     }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::Redlock;
 use super::partitions::Partition;
 use crate::options::MAX_TTL;
+use crate::protocol::ttl::whole_seconds;
 use crate::sys::coop::cooperative;
 use crate::sys::join::join_all;
 use crate::sys::log;
@@ -25,21 +26,25 @@ const TIME_FOR_MINORITY: Duration = Duration::from_secs(1);
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_NAMES_SHOWN: usize = 20;
 
-/// [`Redlock::drain`] has reached its limit. If the process exits now, the remaining locks expire within their TTL.
+/// [`Redlock::drain`] has reached its limit. If the process exits now, the remaining locks stay blocked until their
+/// keys expire. The message gives that time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", describe(.resources))]
+#[error("{}", describe(.resources, *.blocked_for))]
 #[non_exhaustive]
 pub struct NotDrained {
     /// The resources whose holders have not stopped, or have ended with the runtime and left their locks. Empty if all holders have
     /// stopped, but no quorum has confirmed a release.
     pub resources: Vec<Arc<str>>,
+    blocked_for: Duration,
 }
 
-fn describe(resources: &[Arc<str>]) -> String {
+fn describe(resources: &[Arc<str>], blocked_for: Duration) -> String {
+    let time = humantime::format_duration(blocked_for);
     if resources.is_empty() {
-        return "all holders have stopped, but no quorum has confirmed that their keys are deleted; the locks may stay \
-                blocked for their TTL"
-            .to_owned();
+        return format!(
+            "all holders have stopped, but no quorum has confirmed that their keys are deleted. After an exit, the \
+             locks may stay blocked for up to {time}. Give drain more time"
+        );
     }
     let mut names: Vec<_> = resources
         .iter()
@@ -50,7 +55,8 @@ fn describe(resources: &[Arc<str>]) -> String {
         names.push(format!("and {} more", resources.len() - names.len()));
     }
     format!(
-        "these locks are still in use, and were not released: {}",
+        "these locks are still in use, and were not released: {}. After an exit, they may stay blocked for up to \
+         {time}. End their work first, which frees them",
         names.join(", ")
     )
 }
@@ -80,6 +86,9 @@ impl Redlock {
     ///
     /// If an attempt got no reply, as during a stall, the deletion of its keys is final only after a request timeout. So let `limit`
     /// allow for a tenth of the longest lease TTL, or for the [`node_budget`](crate::RedlockBuilder::node_budget) that you have chosen.
+    ///
+    /// With a TTL above the guard window, let `limit` be 20 s or more. The exit discards a release that a cut in the
+    /// network has delayed, and the keys then block the lock for their whole TTL.
     ///
     /// This program keeps two leases for as long as it runs:
     ///
@@ -127,13 +136,28 @@ impl Redlock {
                 .is_some();
             let resources = self.inner.leases.resources();
             if !resources.is_empty() || !(is_in_time || self.is_drained()) {
-                return Err(NotDrained { resources });
+                return Err(NotDrained {
+                    resources,
+                    blocked_for: self.longest_block(),
+                });
             }
             let time_left = limit.saturating_sub(began.elapsed());
             let rest = join_all(self.inner.partitions.started().map(Partition::finish_drain));
             timeout(&context.runtime, time_left.min(TIME_FOR_MINORITY), rest).await;
             Ok(())
         }))
+    }
+
+    /// Returns for how long an exit may leave this client's locks blocked, in whole seconds.
+    fn longest_block(&self) -> Duration {
+        let (leases, now) = (&self.inner.leases, Instant::now());
+        let partitions = self.inner.partitions.started();
+        let deleted = partitions.filter_map(|partition| partition.cleanup.unconfirmed_until());
+        let ended = deleted
+            .chain(leases.last_unreleased_expiry())
+            .map(|expiry| expiry - now);
+        let in_use = leases.all().into_iter().map(|lease| lease.longest_block());
+        whole_seconds(ended.chain(in_use).max().unwrap_or_default())
     }
 
     fn is_drained(&self) -> bool {
@@ -169,7 +193,7 @@ impl Redlock {
     /// Returns whether all leftover keys are gone. Any others expire within their TTL, so `false` needs no action.
     ///
     /// Acquires end even if their futures are kept and not polled. Dropped leases, lost attempts and cancelled calls leave keys, which
-    /// are deleted or expire. Whatever the limit, the wait is at most the longest TTL in use, plus five request timeouts and two
+    /// are deleted or expire. Whatever the limit, the wait is at most the longest key TTL in use, plus five request timeouts and two
     /// seconds. A single node that is down can cause that whole wait, whereas `drain` needs only a quorum.
     ///
     /// Leases get a quarter of a second to end, which covers those of aborted tasks. The others stay held, and a warning names them.
@@ -198,7 +222,7 @@ impl Redlock {
             }
             let resources = self.inner.leases.resources();
             if !resources.is_empty() {
-                log::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources));
+                log::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources, self.longest_block()));
             }
             join_all(self.inner.partitions.started().map(Partition::shut_down)).await;
         })

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::sys::text::one_word;
 
-/// The default guard window: the longest TTL that clients may use. A node that may have lost locks grants none for at least this long
+/// The default guard window: the longest lease TTL that clients may use. A node that may have lost locks grants none for at least this long
 /// (M2).
 pub(crate) const DEFAULT_GUARD_WINDOW: Duration = Duration::from_secs(30);
 

@@ -9,6 +9,7 @@ use super::limits::{
     MAX_HEAD_START, MAX_NOTE_BYTES, MAX_RETENTION, MAX_TTL, MIN_RETENTION, MIN_TTL, RETENTION_IN_TTLS,
 };
 use super::lock_settings::LockSettings;
+use super::ttls::{LeaseLimit, Purpose, TtlRequest, Ttls, ttls};
 use crate::protocol::backoff::Backoff;
 use crate::protocol::group::{Kind, MAX_PERMITS};
 use crate::protocol::set::restart_guard::Window;
@@ -33,16 +34,11 @@ pub(crate) enum Wait {
 /// The unvalidated options of one request, or a client's defaults for its requests.
 #[derive(Clone, Debug)]
 pub(crate) struct LockOptions {
-    /// The requested TTL. `None` means [`DEFAULT_TTL`], or the guard window if that is shorter.
+    /// The client's TTL. `None` means [`DEFAULT_TTL`], or the guard window if that is shorter.
+    pub(crate) default_ttl: Option<Duration>,
+    /// The request's own TTL, which replaces `default_ttl`.
     pub(crate) ttl: Option<Duration>,
-    /// Whether a `ttl` above the guard window is shortened instead of rejected, provided that the watchdog renews the lease.
-    /// Set for a request's own TTL. With the restart guard on, a new lease is shortened in any case.
-    pub(crate) may_shorten_ttl: bool,
-    /// Whether a TTL above the guard window is shortened for the keys, too. Only the tool sets this (E11).
-    pub(crate) shortens_keys: bool,
-    /// Whether a lease will rely on the TTL. Connecting, observing and releasing do not, so they accept a TTL above
-    /// the guard window.
-    pub(crate) is_for_lease: bool,
+    pub(crate) purpose: Purpose,
     /// How long the caller expects to hold the lock. A TTL is derived from it, and replaces `ttl`.
     pub(crate) expected_hold: Option<Duration>,
     /// The TTL derived from recent hold times. It replaces `ttl`, unless `expected_hold` yields a longer TTL.
@@ -71,12 +67,10 @@ pub(crate) struct LockOptions {
     pub(crate) restart_guard: bool,
     /// The user's guard window. `None` means the value stored on the nodes, or else [`DEFAULT_GUARD_WINDOW`].
     pub(crate) guard_window: Option<Duration>,
-    /// The longest TTL that a lease on these nodes may have, also a lease that another client has acquired.
-    pub(crate) longest_ttl: Duration,
-    /// The limit that applies while the nodes store no guard window.
-    pub(crate) own_longest_ttl: Duration,
-    /// Whether `longest_ttl` was read from the nodes, and not taken from this client's settings (M8).
-    pub(crate) is_window_stored: bool,
+    /// The longest lease TTL while the nodes store no guard window.
+    pub(crate) own_longest_lease_ttl: Duration,
+    /// The guard window that the nodes store (M8).
+    pub(crate) stored_window: Option<Duration>,
     pub(crate) backoff: Backoff,
     /// Whether the client is an observer. An observer does not register its node list on the nodes, so other clients could not detect a
     /// conflict with their own lists. It must therefore not hold locks.
@@ -88,10 +82,9 @@ pub(crate) struct LockOptions {
 impl Default for LockOptions {
     fn default() -> Self {
         LockOptions {
+            default_ttl: None,
             ttl: None,
-            may_shorten_ttl: false,
-            shortens_keys: false,
-            is_for_lease: false,
+            purpose: Purpose::NewLease,
             expected_hold: None,
             learned_ttl: None,
             uses_history: false,
@@ -111,9 +104,8 @@ impl Default for LockOptions {
             retention: None,
             restart_guard: true,
             guard_window: None,
-            longest_ttl: MAX_TTL,
-            own_longest_ttl: MAX_TTL,
-            is_window_stored: false,
+            own_longest_lease_ttl: MAX_TTL,
+            stored_window: None,
             backoff: Backoff::default(),
             only_observes: false,
             label: None,
@@ -127,28 +119,56 @@ impl LockOptions {
     /// may also have a longer default TTL.
     pub(crate) fn into_client_defaults(self) -> LockOptions {
         let least = if self.restart_guard { MIN_TTL } else { self.ttl() };
-        let longest_ttl = self.own_window().max(least);
         LockOptions {
-            longest_ttl,
-            own_longest_ttl: longest_ttl,
+            own_longest_lease_ttl: self.own_window().max(least),
             ..self
         }
     }
 
-    /// Applies the guard window that the nodes store, if there is one. It limits every TTL, including a longer default TTL.
+    /// Applies the guard window that the nodes store, if there is one. It limits every lease, even one with a longer default TTL.
     #[inline]
     pub(crate) fn under(mut self, stored: Option<Window>) -> LockOptions {
-        self.longest_ttl = stored.map_or(self.own_longest_ttl, |stored| stored.shortest);
-        self.is_window_stored = stored.is_some();
+        self.stored_window = stored.map(|stored| stored.shortest);
         self
     }
 
-    /// Returns these options for an acquire. With the restart guard on, the new lease must fit into the
-    /// guard window, because other clients wait no longer than that for a restarted node (M2).
-    pub(crate) fn for_new_lease(mut self) -> LockOptions {
-        self.is_for_lease = true;
-        self.may_shorten_ttl |= self.restart_guard;
-        self
+    pub(crate) fn with_purpose(self, purpose: Purpose) -> LockOptions {
+        LockOptions { purpose, ..self }
+    }
+
+    fn lease_limit(&self) -> LeaseLimit {
+        LeaseLimit {
+            own: self.own_longest_lease_ttl,
+            stored: self.stored_window,
+            has_restart_guard: self.restart_guard,
+        }
+    }
+
+    /// Returns the longest TTL that a lease on these nodes may have, also a lease that another client has acquired.
+    pub(crate) fn longest_lease_ttl(&self) -> Duration {
+        self.lease_limit().longest_lease_ttl()
+    }
+
+    fn ttls(&self, ttl: Duration) -> Result<Ttls, ConfigError> {
+        let request = TtlRequest {
+            ttl,
+            is_default: self.ttl.is_none(),
+            watchdog: self.watchdog,
+            max_hold: self.max_hold,
+        };
+        ttls(request, self.lease_limit(), self.purpose)
+    }
+
+    /// Returns the lease TTL that a client with these defaults gets on nodes with this stored window, or the
+    /// window if that refuses the TTL.
+    #[cfg(feature = "_tool")]
+    pub(crate) fn lease_ttl_under(self, stored_window: Option<Duration>) -> Duration {
+        let options = LockOptions {
+            stored_window,
+            ..self.into_client_defaults()
+        };
+        let ttls = options.ttls(options.ttl());
+        ttls.map_or(options.longest_lease_ttl(), |ttls| ttls.lease)
     }
 
     /// Returns the guard window configured on this client, ignoring its default TTL and any window stored on the nodes.
@@ -158,7 +178,9 @@ impl LockOptions {
 
     /// Returns the length of the restart guard. `None` if the guard is off.
     pub(crate) fn guard(&self) -> Option<Duration> {
-        let window = self.longest_ttl.max(self.guard_window.unwrap_or_default());
+        let window = self
+            .longest_lease_ttl()
+            .max(self.guard_window.unwrap_or_default());
         self.restart_guard.then_some(window)
     }
 
@@ -172,21 +194,21 @@ impl LockOptions {
             let longest_for_retention = self.retention.unwrap_or(Duration::MAX) / RETENTION_IN_TTLS;
             return advised
                 .max(whole_seconds(least))
-                .min(self.longest_ttl)
+                .min(self.longest_lease_ttl())
                 .min(longest_for_retention);
         }
-        match self.ttl {
+        match self.ttl.or(self.default_ttl) {
             Some(ttl) => ttl,
             None => DEFAULT_TTL
                 .min(self.own_window())
-                .min(self.longest_ttl)
+                .min(self.longest_lease_ttl())
                 .max(MIN_TTL),
         }
     }
 
     /// Validates the options, and computes the settings for an acquire.
     pub(crate) fn settings(&self) -> Result<LockSettings, ConfigError> {
-        let mut ttl = self.ttl();
+        let ttl = self.ttl();
         if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
             return Err(ConfigError::Ttl { ttl });
         }
@@ -195,15 +217,9 @@ impl LockOptions {
                 window: self.own_window(),
             });
         }
-        let mut requested_ttl = None;
-        let window = self.longest_ttl;
-        if ttl > window && self.may_shorten_ttl && self.watchdog {
-            requested_ttl = Some(ttl);
-            ttl = window;
-        }
-        if ttl > window && self.is_for_lease {
-            return Err(self.beyond_window(ttl));
-        }
+        let ttls = self.ttls(ttl)?;
+        let requested_ttl = (ttls.lease < ttl).then_some(ttl);
+        let ttl = ttls.lease;
         if let Some(hold) = self.expected_hold.filter(|hold| is_tight(*hold, ttl)) {
             return Err(ConfigError::ExpectedHold { hold, ttl });
         }
@@ -228,9 +244,9 @@ impl LockOptions {
         }
         let settings = LockSettings {
             lease_ttl: ttl,
-            key_ttl: self.key_ttl(ttl, requested_ttl),
+            key_ttl: if ttls.key > ttls.lease { ttls.key } else { ttl },
             requested_ttl,
-            own_longest_ttl: self.own_longest_ttl.max(ttl),
+            own_longest_lease_ttl: self.own_longest_lease_ttl.max(ttl),
             drift: self.drift,
             validity,
             request_timeout,
@@ -284,19 +300,35 @@ impl LockOptions {
     }
 
     /// Validates another TTL for a lease, with the drift and the retention of the lease's `settings`, under
-    /// the guard window that the nodes store now (E9).
+    /// the guard window that the nodes store now (E9). `age` is the time since the acquire.
     pub(crate) fn lengthened(
         settings: &LockSettings,
+        age: Duration,
         ttl: Duration,
         stored: Option<Window>,
     ) -> Result<LockSettings, ConfigError> {
         let mut options = LockOptions {
             ttl: Some(ttl),
-            is_for_lease: true,
+            purpose: Purpose::ExistingLease,
             restart_guard: settings.guard.is_some(),
-            own_longest_ttl: settings.own_longest_ttl,
+            own_longest_lease_ttl: settings.own_longest_lease_ttl,
             ..LockOptions::default()
-        };
+        }
+        .under(stored);
+        if ttl > options.longest_lease_ttl()
+            && settings.requested_ttl.is_some_and(|requested| ttl <= requested)
+        {
+            // The lease cannot get this TTL, but an ordinary renewal may give it to the keys.
+            if ttl <= settings.key_ttl_at(age) {
+                return Ok(*settings);
+            }
+            if settings
+                .max_hold
+                .is_some_and(|limit| limit.saturating_sub(age) < ttl)
+            {
+                return Err(ConfigError::TtlBeyondMaxHold { ttl });
+            }
+        }
         // A shorter TTL is never sent, so it need not suit the lease's other settings.
         if ttl > settings.lease_ttl {
             options.drift = settings.drift;
@@ -304,44 +336,12 @@ impl LockOptions {
             options.retention =
                 (!settings.counts_in_table).then(|| settings.retention.unwrap_or(Duration::MAX));
         }
-        let wanted = options.under(stored).settings()?;
+        let wanted = options.settings()?;
         Ok(if ttl > settings.lease_ttl {
             wanted
         } else {
             *settings
         })
-    }
-
-    /// Returns the key TTL: the requested TTL, even if the guard window has shortened the lease TTL (E11).
-    fn key_ttl(&self, lease_ttl: Duration, requested_ttl: Option<Duration>) -> Duration {
-        let Some(requested) = requested_ttl.filter(|_| !self.shortens_keys) else {
-            return lease_ttl;
-        };
-        // The maximum hold applies here already, because a multi-lock sets its keys before it has that limit (C6).
-        requested
-            .min(self.max_hold.unwrap_or(Duration::MAX))
-            .max(lease_ttl)
-    }
-
-    /// Returns the refusal of a TTL that is above the guard window, and was not shortened.
-    fn beyond_window(&self, ttl: Duration) -> ConfigError {
-        let (window, has_restart_guard) = (self.longest_ttl, self.restart_guard);
-        let lacks_watchdog = self.may_shorten_ttl && !self.watchdog;
-        if self.is_window_stored {
-            ConfigError::TtlBeyondSet {
-                ttl,
-                window,
-                lacks_watchdog,
-                has_restart_guard,
-            }
-        } else {
-            ConfigError::TtlBeyondGuard {
-                ttl,
-                window,
-                lacks_watchdog,
-                has_restart_guard,
-            }
-        }
     }
 
     fn kind(&self) -> Result<Kind, ConfigError> {
@@ -376,7 +376,10 @@ mod tests {
     fn settings(change: impl FnOnce(&mut LockOptions)) -> Result<LockSettings, ConfigError> {
         let mut options = LockOptions::default();
         change(&mut options);
-        options.into_client_defaults().settings()
+        options
+            .into_client_defaults()
+            .with_purpose(Purpose::NoLease)
+            .settings()
     }
 
     #[test]
@@ -391,7 +394,7 @@ mod tests {
     #[test]
     fn accepted_ttl_leaves_validity() {
         for millis in 0..2_000 {
-            match settings(|o| o.ttl = Some(Duration::from_millis(millis))) {
+            match settings(|o| o.default_ttl = Some(Duration::from_millis(millis))) {
                 Ok(settings) => {
                     assert!(!settings.validity.is_zero() && settings.validity < settings.lease_ttl)
                 }
@@ -400,7 +403,7 @@ mod tests {
         }
         let (nano, too_long) = (Duration::from_nanos(1), MAX_TTL + Duration::from_millis(1));
         for ttl in [Duration::ZERO, nano, MIN_TTL - nano, too_long, Duration::MAX] {
-            let error = settings(|o| o.ttl = Some(ttl)).unwrap_err();
+            let error = settings(|o| o.default_ttl = Some(ttl)).unwrap_err();
             assert_eq!(error, ConfigError::Ttl { ttl });
             assert!(error.to_string().contains(&format!("{ttl:?}")), "{error}");
         }
@@ -413,7 +416,7 @@ mod tests {
 
     #[test]
     fn ttl_rounds_down_to_milliseconds() {
-        let settings = settings(|o| o.ttl = Some(Duration::from_micros(50_900))).unwrap();
+        let settings = settings(|o| o.default_ttl = Some(Duration::from_micros(50_900))).unwrap();
         assert_eq!(settings.lease_ttl, Duration::from_millis(50));
     }
 
@@ -421,7 +424,7 @@ mod tests {
     fn only_the_window_sets_the_guard() {
         let second = Duration::from_secs(1);
         for (window, ttl) in [(None, None), (Some(second), None), (None, Some(FIVE_MINUTES))] {
-            let settings = settings(|o| (o.guard_window, o.ttl) = (window, ttl)).unwrap();
+            let settings = settings(|o| (o.guard_window, o.default_ttl) = (window, ttl)).unwrap();
             let window = window.unwrap_or(DEFAULT_GUARD_WINDOW);
             // Connecting accepts the long TTL.
             assert_eq!(
@@ -433,7 +436,7 @@ mod tests {
 
     fn client_with_ttl_of_five_minutes(change: impl FnOnce(&mut LockOptions)) -> LockOptions {
         let mut options = LockOptions {
-            ttl: Some(FIVE_MINUTES),
+            default_ttl: Some(FIVE_MINUTES),
             ..LockOptions::default()
         };
         change(&mut options);
@@ -442,9 +445,9 @@ mod tests {
 
     #[test]
     fn new_lease_fits_into_the_window_whatever_the_default_ttl() {
-        let acquire = |change| client_with_ttl_of_five_minutes(change).for_new_lease().settings();
+        let acquire = |change| client_with_ttl_of_five_minutes(change).settings();
         let (ttl, window) = (FIVE_MINUTES, DEFAULT_GUARD_WINDOW);
-        let beyond = |lacks_watchdog| ConfigError::TtlBeyondGuard {
+        let beyond = |ttl, lacks_watchdog| ConfigError::TtlBeyondGuard {
             ttl,
             window,
             lacks_watchdog,
@@ -464,11 +467,11 @@ mod tests {
         let renewed = renewed.unwrap();
         assert_eq!((renewed.lease_ttl, renewed.guard), (window, Some(window)));
         assert_eq!(
-            LockOptions::lengthened(&renewed, ttl, None).unwrap_err(),
-            beyond(false)
+            LockOptions::lengthened(&renewed, Duration::ZERO, 2 * ttl, None).unwrap_err(),
+            beyond(2 * ttl, false)
         );
         assert_eq!(learned.unwrap().lease_ttl, window);
-        assert_eq!(fixed.unwrap_err(), beyond(true));
+        assert_eq!(fixed.unwrap_err(), beyond(ttl, true));
         assert_eq!(
             (with_window.unwrap().lease_ttl, unguarded.unwrap().lease_ttl),
             (ttl, ttl)
@@ -484,10 +487,10 @@ mod tests {
     #[test]
     fn unguarded_lease_may_be_lengthened_up_to_the_default_ttl() {
         let client = client_with_ttl_of_five_minutes(|o| o.restart_guard = false);
-        let lease = client.for_new_lease().settings().unwrap();
+        let lease = client.settings().unwrap();
         assert_eq!((lease.lease_ttl, lease.requested_ttl), (FIVE_MINUTES, None));
-        assert!(LockOptions::lengthened(&lease, FIVE_MINUTES, None).is_ok());
-        assert!(LockOptions::lengthened(&lease, 2 * FIVE_MINUTES, None).is_err());
+        assert!(LockOptions::lengthened(&lease, Duration::ZERO, FIVE_MINUTES, None).is_ok());
+        assert!(LockOptions::lengthened(&lease, Duration::ZERO, 2 * FIVE_MINUTES, None).is_err());
     }
 
     #[test]

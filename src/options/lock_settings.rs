@@ -11,14 +11,15 @@ use crate::sys::metrics::Label;
 /// Validated [`LockOptions`](super::LockOptions), with defaults applied and derived values computed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockSettings {
-    /// How long a grant or a renewal is trusted, in whole milliseconds. At most the guard window (M2).
+    /// How long a grant or a renewal is trusted, in whole milliseconds. At most the guard window (M2),
+    /// unless the settings are for [no lease](super::Purpose::NoLease).
     pub(crate) lease_ttl: Duration,
     /// How long the nodes keep the keys after a grant or a renewal. At least `lease_ttl` (E11).
     pub(crate) key_ttl: Duration,
     /// The TTL that the request asked for, if the lease TTL was shortened to the guard window.
     pub(crate) requested_ttl: Option<Duration>,
     /// The limit for lengthening this lease while the nodes store no guard window.
-    pub(crate) own_longest_ttl: Duration,
+    pub(crate) own_longest_lease_ttl: Duration,
     pub(crate) drift: Drift,
     /// The lease TTL minus the allowance for clock drift. A lease's deadline is this long after the start of the attempt that
     /// acquired or renewed it (A5).
@@ -80,8 +81,10 @@ impl LockSettings {
 
     /// Returns whether the nodes may park a waiter's acquire, for the holder's release to execute. The minimum and the maximum hold count
     /// from the attempt's start, so the time spent parked would shorten them. A provisional lease may get such limits later.
+    /// Long keys would block the lock for their whole TTL if the waiter has vanished before the release (E11).
     pub(crate) fn may_park(&self) -> bool {
         self.held_from.is_some()
+            && !self.has_long_keys()
             && self.min_hold.is_zero()
             && self.max_hold.is_none_or(|limit| limit >= self.lease_ttl)
     }

@@ -2,6 +2,7 @@
 //!
 //! * `lock_options.rs`: [`LockOptions`], which builders and requests fill in.
 //! * `lock_settings.rs`: [`LockSettings`], the validated form that an acquire uses.
+//! * `ttls.rs`: decides the lease TTL and the key TTL.
 //! * `names.rs`: checks resource names, prefixes and addresses, and builds Redis keys.
 //! * `suffixes.rs`: the key suffixes that are reserved for auxiliary keys.
 //! * `limits.rs`: the bounds of each setting.
@@ -15,6 +16,7 @@ mod lock_options;
 mod lock_settings;
 mod names;
 mod suffixes;
+mod ttls;
 
 pub use crate::protocol::backoff::Backoff;
 pub use crate::protocol::group::{MAX_PERMITS, MAX_READERS};
@@ -26,3 +28,4 @@ pub(crate) use lock_options::*;
 pub(crate) use lock_settings::LockSettings;
 pub(crate) use names::*;
 pub(crate) use suffixes::*;
+pub(crate) use ttls::Purpose;

@@ -20,8 +20,21 @@ pub(crate) fn ttl_for_hold(hold: Duration) -> Duration {
 }
 
 /// Returns the shortest TTL that suits nodes with this round trip, in whole seconds.
-pub fn ttl_for_round_trip(round_trip: Duration) -> Duration {
+pub(crate) fn ttl_for_round_trip(round_trip: Duration) -> Duration {
     whole_seconds(round_trip.saturating_mul(ROUND_TRIPS_IN_A_TTL))
+}
+
+/// Names the settings that suit nodes with this round trip. A TTL above the guard window does not lengthen the
+/// request timeout, so the window must then grow, too.
+#[cfg(feature = "_tool")]
+pub fn setting_for_round_trip(round_trip: Duration, longest_lease_ttl: Duration) -> String {
+    let ttl = ttl_for_round_trip(round_trip);
+    let and_window = if ttl > longest_lease_ttl {
+        " and a guard window"
+    } else {
+        ""
+    };
+    format!("a TTL{and_window} of {} or more", humantime::format_duration(ttl))
 }
 
 /// Returns whether holding a lock for `hold` uses at least 80 % of the TTL.

@@ -13,6 +13,7 @@ const TTLS: [u8; 2] = [WINDOW + 2, WINDOW];
 const QUORUMS: [&[usize]; 4] = [&[0, 1], &[0, 2], &[1, 2], &[0, 1, 2]];
 const TWO_LEASES: &str = "two leases are valid";
 const EARLY_RIVAL: &str = "a rival enters within the requested TTL, although no node has lost data";
+const NEEDLESS_KEY: &str = "a caller that has never had the lock leaves a long key";
 
 #[derive(Clone, Copy, PartialEq)]
 enum Rules {
@@ -21,6 +22,8 @@ enum Rules {
     KeysGetLeaseTtl,
     RenewalsSendLeaseTtl,
     LossDeletesKeys,
+    PartsGetKeyTtl,
+    PartsAreNotLengthened,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,6 +46,8 @@ struct Client {
 struct State {
     nodes: [Node; 3],
     clients: [Client; 2],
+    /// Whether a call of client 0 has ever returned the lock.
+    has_returned: bool,
 }
 
 impl Node {
@@ -98,6 +103,31 @@ impl State {
         self
     }
 
+    /// Client 0 takes the lock as one part of a multi-lock, whose call returns after a renewal (C5).
+    fn take_part(mut self, rules: Rules, nodes: &[usize]) -> Option<State> {
+        let key_ttl = if rules == Rules::PartsGetKeyTtl {
+            TTLS[0]
+        } else {
+            WINDOW
+        };
+        for node in nodes {
+            let node = &mut self.nodes[*node];
+            if node.key.is_some() || node.guard > 0 {
+                return None;
+            }
+            node.key = Some((0, key_ttl));
+        }
+        self.clients[0] = Client {
+            lease: WINDOW,
+            expects: if rules == Rules::PartsAreNotLengthened {
+                TTLS[0]
+            } else {
+                0
+            },
+        };
+        Some(self)
+    }
+
     /// Acquires the lock, or renews a valid lease. Returns `None` if one of these nodes refuses.
     fn ask(mut self, rules: Rules, client: usize, nodes: &[usize]) -> Option<State> {
         let is_renewal = self.clients[client].lease > 0;
@@ -127,6 +157,7 @@ impl State {
             },
             expects: TTLS[client],
         };
+        self.has_returned |= client == 0;
         Some(self)
     }
 }
@@ -141,6 +172,11 @@ fn check(rules: Rules) -> Result<usize, &'static str> {
         if long.expects > 0 && short.lease > 0 {
             return Err(EARLY_RIVAL);
         }
+        let is_long = |node: &Node| node.key.is_some_and(|(_, left)| left > WINDOW);
+        if !state.has_returned && state.nodes.iter().any(is_long) {
+            return Err(NEEDLESS_KEY);
+        }
+        next.extend(QUORUMS.iter().filter_map(|nodes| state.take_part(rules, nodes)));
         next.push(state.tick(rules));
         next.extend((0..3).map(|node| state.restart(node)));
         for client in 0..2 {
@@ -170,7 +206,13 @@ fn keys_that_end_with_the_lease_let_a_rival_in_early() {
         Rules::KeysGetLeaseTtl,
         Rules::RenewalsSendLeaseTtl,
         Rules::LossDeletesKeys,
+        Rules::PartsAreNotLengthened,
     ] {
         assert_eq!(check(rules), Err(EARLY_RIVAL));
     }
+}
+
+#[test]
+fn parts_with_the_whole_ttl_block_the_lock_for_a_call_that_never_returns() {
+    assert_eq!(check(Rules::PartsGetKeyTtl), Err(NEEDLESS_KEY));
 }

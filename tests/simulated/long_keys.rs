@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use common::log::Log;
 use quorlock::mock::Mock;
 use quorlock::mock::server::Resp;
-use quorlock::{ElectionState, LossReason, Redlock, ReleaseOutcome, RunError};
+use quorlock::{ConfigError, ElectionState, ExtendError, LossReason, Redlock, ReleaseOutcome, RunError};
 use tokio::time::{Instant, sleep};
 
 use crate::mock::seeded_mock;
@@ -260,4 +261,129 @@ async fn keys_that_a_failed_nested_request_may_have_lengthened_get_no_handle() {
     scope.lock("job").ttl(LONG).try_acquire().await.unwrap_err();
     assert!(key_ttl(&mock, "job") > WINDOW);
     outer.try_detach().unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_that_is_cut_off_at_once_excludes_for_the_whole_ttl() {
+    let (mock, redlock) = connect().await;
+    let began = Instant::now();
+    let _leases = [
+        redlock.lock("lock").ttl(LONG).await.unwrap(),
+        redlock.lock("reader").shared().ttl(LONG).await.unwrap(),
+        redlock.semaphore("permit", 1).ttl(LONG).await.unwrap(),
+    ];
+    let _several = redlock.lock_all(["first", "second"]).ttl(LONG).await.unwrap();
+    begin_long_outage(&mock).await;
+    end_outage(&mock).await;
+    let rival = mock.connect().await.unwrap();
+    let locks = ["lock", "reader", "first", "second"].map(|resource| rival.lock(resource));
+    let requests = [&locks[..], &[rival.semaphore("permit", 1)]].concat();
+    sleep(LONG - SECOND - began.elapsed()).await;
+    for request in requests.clone() {
+        assert!(request.try_acquire().await.unwrap_err().is_held());
+    }
+    sleep(2 * SECOND).await;
+    for request in requests {
+        drop(request.try_acquire().await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_multi_lock_keeps_its_parts_with_short_keys() {
+    let (mock, redlock) = connect().await;
+    let first = redlock.lock("b").await.unwrap();
+    let request = redlock.lock_all(["a", "b"]).ttl(LONG).forever();
+    let waiter = tokio::spawn(request.acquire());
+    // The multi-lock keeps a resource only after two failed rounds (C4).
+    sleep(SECOND).await;
+    let second = redlock.lock("a").await.unwrap();
+    let third = tokio::spawn(redlock.lock("b").forever().acquire());
+    sleep(SECOND).await;
+    drop(first);
+    let third = third.await.unwrap().unwrap();
+    drop(second);
+    for _ in 0..2 {
+        sleep(WINDOW).await;
+        assert!((SECOND..=WINDOW).contains(&key_ttl(&mock, "a")));
+    }
+    drop(third);
+    let _leases = waiter.await.unwrap().unwrap();
+    assert!(key_ttl(&mock, "a").min(key_ttl(&mock, "b")) > LONG - SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_can_be_extended_by_the_ttl_that_its_keys_get() {
+    let (mock, redlock) = connect().await;
+    let lease = redlock.lock("job").ttl(LONG).await.unwrap();
+    let several = redlock.lock_all(["first", "second"]).ttl(LONG).await.unwrap();
+    for ttl in [2 * WINDOW, LONG] {
+        sleep(5 * SECOND).await;
+        assert!((WINDOW - SECOND..WINDOW).contains(&lease.extend_with_ttl(ttl).await.unwrap()));
+        assert!(several.extend_with_ttl(ttl).await.unwrap() < WINDOW);
+        assert!(key_ttl(&mock, "job").min(key_ttl(&mock, "second")) > LONG - SECOND);
+    }
+    assert_eq!(lease.ttl(), WINDOW);
+    let error = lease.extend_with_ttl(LONG + SECOND).await.unwrap_err();
+    assert!(
+        matches!(error, ExtendError::Config(ConfigError::TtlBeyondGuard { .. })),
+        "{error}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extension_that_the_maximum_hold_would_cut_is_refused() {
+    let (_mock, redlock) = connect().await;
+    let lease = redlock.lock("job").ttl(LONG).max_hold(LONG).await.unwrap();
+    sleep(WINDOW).await;
+    let error = lease.extend_with_ttl(LONG).await.unwrap_err();
+    assert!(error.to_string().contains("max_hold"), "{error}");
+    lease.extend_with_ttl(LONG - 2 * WINDOW).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn uncertain_releases_of_long_keys_warn_once_a_minute() {
+    let (log, _guard) = Log::start();
+    let (mock, redlock) = connect().await;
+    let short = redlock.lock("short").await.unwrap();
+    let mut leases = Vec::new();
+    for resource in ["first", "second", "third"] {
+        leases.push(redlock.lock(resource).ttl(LONG).await.unwrap());
+    }
+    mock.stop_all();
+    assert_eq!(short.release().await.kind(), "uncertain");
+    assert_eq!(log.lines("WARN", "may stay blocked"), 0);
+    for (lease, (pause, warnings)) in leases.into_iter().zip([(0, 1), (30, 1), (31, 2)]) {
+        sleep(pause * SECOND).await;
+        assert_eq!(lease.release().await.kind(), "uncertain");
+        assert_eq!(log.lines("WARN", "may stay blocked for up to 5m"), warnings);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_that_runs_out_says_for_how_long_the_locks_stay_blocked() {
+    let (mock, redlock) = connect().await;
+    let _short = redlock.lock("short").await.unwrap();
+    let _long = redlock.lock("long").ttl(LONG).await.unwrap();
+    let error = redlock.drain(SECOND).await.unwrap_err().to_string();
+    assert!(
+        error.contains("blocked for up to 5m.") && error.contains("End their work"),
+        "{error}"
+    );
+
+    let redlock = mock.connect().await.unwrap();
+    let lease = redlock.lock("job").ttl(LONG).await.unwrap();
+    mock.stop_all();
+    drop(lease);
+    let error = redlock.drain(4 * WINDOW).await.unwrap_err().to_string();
+    assert!(error.contains("blocked for up to 3m"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_that_limits_its_hold_to_the_ttl_gets_no_warning() {
+    let (log, _guard) = Log::start();
+    let (_mock, redlock) = connect().await;
+    for (max_hold, warnings) in [(LONG, 0), (LONG / 2, 0), (LONG + SECOND, 1)] {
+        drop(redlock.lock("job").ttl(LONG).max_hold(max_hold).await.unwrap());
+        assert_eq!(log.lines("WARN", "guard window"), warnings);
+    }
 }

@@ -44,6 +44,9 @@ pub(crate) struct Bench {
     /// The TTL of your locks, from 10ms to 365days. A node may take a tenth of it to answer. The benchmark's locks have 10s at most
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = parse_ttl)]
     pub(crate) ttl: Duration,
+    /// The guard window of your clients, which limits the TTL of their leases. A window stored by `quorlock window` replaces it [default: 30s]
+    #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
+    pub(crate) guard_window: Option<Duration>,
     /// The prefix of the locks' keys
     #[arg(
         long,

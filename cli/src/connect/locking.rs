@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorlock::cli::BuilderExt;
+use quorlock::cli::{BuilderExt, lease_ttl};
 use quorlock::node::Advice;
-use quorlock::{LockRequest, MIN_TTL, Redlock, RedlockBuilder};
+use quorlock::{LockRequest, Redlock, RedlockBuilder};
 
 use super::nodes;
 use crate::args::{LockTimes, Locking, Nodes, Wait};
@@ -102,12 +102,14 @@ pub(crate) fn check(resource: &str, lock: &Locking) -> Result<(), Failure> {
 
 /// Returns the guard window if it is shorter than `--ttl`. The library shortens a renewed lease to it.
 pub(crate) fn window_below_ttl(redlock: &Redlock, times: &LockTimes) -> Option<Duration> {
-    let own = times.guard_window.unwrap_or(LIBRARY_DEFAULT_GUARD_WINDOW);
-    // The client's own window lowers the default TTL in any case, even beside a longer stored window.
-    let stored = redlock.guard_window();
-    let applies = !times.is_ttl_given || (stored.is_none() && redlock.has_restart_guard());
-    let window = stored.into_iter().chain(applies.then_some(own)).min()?;
-    Some(window.max(MIN_TTL)).filter(|window| *window < times.ttl)
+    let ttl = times.is_ttl_given.then_some(times.ttl);
+    let lease_ttl = lease_ttl(
+        ttl,
+        times.guard_window,
+        redlock.has_restart_guard(),
+        redlock.guard_window(),
+    );
+    (lease_ttl < times.ttl).then_some(lease_ttl)
 }
 
 /// Returns the wait limits, counted from now. The time already spent connecting is deducted from an explicit

@@ -6,7 +6,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorlock::cli::InspectionExt;
+use quorlock::cli::{InspectionExt, time_of_long_keys};
 use quorlock::node::{Fault, OwnerToken};
 use quorlock::{KeyValue, LeaseHandle, NodeVote, Redlock, ReleaseOutcome};
 use tokio::time::sleep;
@@ -56,7 +56,7 @@ impl<'a> Releaser<'a> {
         is_lost: bool,
         signals: &mut Signals,
     ) -> Result<(), Failure> {
-        let remaining = lease.remaining();
+        let remaining = time_of_long_keys(lease).unwrap_or(lease.remaining());
         let (resource, first) = (lease.resource(), releasing.await);
         let outcome = &self
             .confirm(

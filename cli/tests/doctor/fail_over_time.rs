@@ -10,7 +10,11 @@ use super::{examine, set, tell};
 
 /// Returns the advice about a slow fail-over, if there is any.
 async fn advice(url: &str, ttl: &str) -> Option<String> {
-    let (_, _, told) = examine(&[url.to_owned()], &["--ttl", ttl]).await;
+    advice_with(url, &["--ttl", ttl]).await
+}
+
+async fn advice_with(url: &str, options: &[&str]) -> Option<String> {
+    let (_, _, told) = examine(&[url.to_owned()], options).await;
     let findings = told["findings"].as_array().unwrap();
     let finding = findings
         .iter()
@@ -35,7 +39,12 @@ async fn down_after_of_every_sentinel_must_fit_the_ttl() {
         advice(&url, "30s").await.unwrap(),
         format!("{command}; or use a TTL and a guard window of at least 64s")
     );
-    assert_eq!(advice(&url, "64s").await, None);
+    // The guard window still limits each lease to 30 s.
+    assert_eq!(advice(&url, "64s").await, advice(&url, "30s").await);
+    assert_eq!(
+        advice_with(&url, &["--ttl=64s", "--guard-window=64s"]).await,
+        None
+    );
     assert_eq!(
         advice(&url, "10s").await.unwrap(),
         format!("{command}, and use a TTL and a guard window of at least 26s")

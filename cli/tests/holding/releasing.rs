@@ -176,3 +176,20 @@ async fn release_of_a_handle_with_a_line_end_outlasts_an_outage() {
     all_proxies(&testbed, Proxy::heal);
     free(&testbed).await;
 }
+
+#[tokio::test]
+async fn hold_retries_the_release_of_long_keys_for_longer_than_its_lease_would_allow() {
+    let testbed = behind_proxies(1).await;
+    let mut running = start(&testbed, "--json", &["hold", "--ttl=1h", "job"]).await;
+    all_proxies(&testbed, Proxy::cut);
+    running.close_input();
+    let notice = loop {
+        let line = running.said().await;
+        if line.contains("trying for up to") {
+            break line;
+        }
+    };
+    assert!(notice.contains("trying for up to 20s"), "{notice}");
+    all_proxies(&testbed, Proxy::heal);
+    assert_eq!(running.event("released").await["outcome"], "released");
+}

@@ -7,6 +7,7 @@ use crate::client::Redlock;
 use crate::error::ConnectError;
 use crate::lock::waiting::outage_limit;
 use crate::node::Advice;
+use crate::options::Purpose;
 use crate::redis::{NodeConfig, Participation};
 
 /// The tool's methods of [`RedlockBuilder`].
@@ -60,7 +61,7 @@ impl BuilderExt for RedlockBuilder {
     }
 
     fn short_keys(mut self) -> Self {
-        self.defaults.shortens_keys = true;
+        self.defaults.purpose = Purpose::NewLeaseWithShortKeys;
         self
     }
 

@@ -51,7 +51,7 @@ impl RedlockBuilder {
     /// off, a lease may rely on the whole default TTL.
     #[doc(alias("expiry", "lease_time"))]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.defaults.ttl = Some(ttl);
+        self.defaults.default_ttl = Some(ttl);
         self
     }
 

@@ -22,7 +22,7 @@ use crate::lock::lease::rescue::monitor::monitored_leases;
 use crate::lock::lease::shared::Leases;
 use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, Fault, LocalClient};
-use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
+use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, Purpose, check_count};
 use crate::protocol::set::restart_guard::heartbeat_period;
 use crate::redis::{
     AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, SharedBySlots, partition_of,
@@ -225,7 +225,9 @@ impl RedlockBuilder {
         if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
             return Err(ConfigError::ConnectTimeout { timeout });
         }
-        self.defaults.clone().into_client_defaults().settings()?;
+        // The nodes may store a longer window than the client's own.
+        let defaults = self.defaults.clone().into_client_defaults();
+        defaults.with_purpose(Purpose::NoLease).settings()?;
         options::check_prefix(&self.prefix)?;
         options::check_name(self.name.as_deref())
     }
@@ -269,7 +271,7 @@ impl RedlockBuilder {
             rules: Rules {
                 window: defaults.own_window(),
                 is_window_set: defaults.guard_window.is_some(),
-                longest_ttl: defaults.longest_ttl,
+                longest_lease_ttl: defaults.longest_lease_ttl(),
                 is_guarded: defaults.restart_guard,
                 accepts_eviction: self.accepts_eviction,
                 eviction_advice: self.eviction_advice,
@@ -369,7 +371,7 @@ impl RedlockBuilder {
     ) -> Proposer {
         let defaults = self.defaults.into_client_defaults();
         let times = Times {
-            window: defaults.longest_ttl + heartbeat_period(defaults.own_window()),
+            window: defaults.longest_lease_ttl() + heartbeat_period(defaults.own_window()),
             own_window: defaults.guard_window,
             is_guarded: defaults.restart_guard,
             timeout: self.connect_timeout,

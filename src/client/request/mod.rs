@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::panic::Location;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
@@ -27,7 +28,7 @@ use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::deadline::Deadline;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{QueueId, Retry, outage_limit};
-use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
+use crate::options::{self, ConfigError, LockOptions, LockSettings, Purpose, Wait};
 use crate::sys::join::join_all;
 use crate::sys::log;
 use crate::sys::spans::Span;
@@ -115,10 +116,11 @@ impl<R> LockRequest<R> {
             if options.uses_history {
                 options.learned_ttl = self.redlock.context.history().ttl(options.label);
             }
-            partition.under_window(options).for_new_lease().settings()?
+            partition.under_window(options).settings()?
         };
         settings.location = Some(self.location);
         if let Some(requested) = settings.requested_ttl
+            && !self.has_chosen_time_to_block(requested)
             && self.redlock.context.history().mark_shortened(settings.label)
         {
             let keys = settings.has_long_keys().then(|| {
@@ -137,6 +139,12 @@ impl<R> LockRequest<R> {
             );
         }
         Ok(settings)
+    }
+
+    /// Returns whether the caller has limited its hold to the `requested` TTL, and the keys last for that hold.
+    fn has_chosen_time_to_block(&self, requested: Duration) -> bool {
+        self.options.purpose == Purpose::NewLease
+            && self.options.max_hold.is_some_and(|limit| limit <= requested)
     }
 
     /// Gives new leases the request's note, if it has one.

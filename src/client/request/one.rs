@@ -542,7 +542,7 @@ impl LockRequest<One> {
             let resource = self.resources.0.clone();
             let key = options::key(&self.redlock.prefix, &resource)?;
             let partition = self.redlock.begin_connected(&resource).await?;
-            let settings = partition.under_window((*self.options).clone()).settings()?;
+            let settings = partition.settings_without_lease(&self.options)?;
             let inspector = self.redlock.inspector(partition);
             let watch = partition.watches.of((key, settings.guard), inspector.clone());
             let limit = outage_limit(settings.lease_ttl, partition.context.set.fails_over);

@@ -31,7 +31,6 @@ impl<R> LockRequest<R> {
     #[doc(alias("expiry", "lease_time"))]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
-        self.options.may_shorten_ttl = true;
         self.options.expected_hold = None;
         self
     }

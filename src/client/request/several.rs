@@ -19,6 +19,9 @@ impl LockRequest<Several> {
     /// no other lock meanwhile. If it then still cannot get all locks, it acquires them in the order of their names,
     /// and keeps each while it waits for the next. So overlapping requests neither deadlock nor starve.
     ///
+    /// A [`ttl`](Self::ttl) above the guard window takes a second round trip, which can fail as the first can. Only then do
+    /// the keys get that TTL, so a call that ends while it waits blocks no lock for longer than the window.
+    ///
     /// On a partitioned cluster, a single or last attempt takes a round trip for each partition: see
     /// [`try_acquire`](Self::try_acquire).
     ///

@@ -37,7 +37,7 @@ fn of_groups(facts: &SetFacts) -> Vec<Finding> {
         {
             let service = name.rsplit_once('@').map_or(&**name, |(service, _)| service);
             let finding = compare(
-                facts.ttl,
+                facts.lease_ttl,
                 *timeout,
                 "down-after-milliseconds",
                 &format!("on each sentinel, run SENTINEL SET {service}"),
@@ -61,7 +61,7 @@ fn of_cluster(facts: &SetFacts) -> Option<Finding> {
         ));
     };
     compare(
-        facts.ttl,
+        facts.lease_ttl,
         timeout,
         "cluster-node-timeout",
         "on each server, run CONFIG SET",
@@ -94,7 +94,7 @@ fn compare(ttl: Duration, timeout: Duration, setting: &str, how: &str) -> Option
         return None;
     }
     let seen = format!(
-        "{setting} is {}: a crash of a master can end every lease with a TTL of {}",
+        "{setting} is {}: a crash of a master can end every lease, because a lease lasts {} without a renewal",
         timeout.as_millis(),
         humantime::format_duration(ttl)
     );

@@ -49,7 +49,7 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let mut findings = set::judge(facts);
     findings.extend(fail_over_time::judge(facts));
     for node in &facts.nodes {
-        let mut of_node = node::judge(node, facts.request_timeout(), &facts.prefix);
+        let mut of_node = node::judge(node, facts);
         of_node.extend(set::clock(facts, node));
         findings.extend(of_node.into_iter().map(|finding| finding.on(&node.name)));
     }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::deployment;
-use super::facts::{NodeFacts, RoaringBitmaps, ServerFacts};
+use super::facts::{NodeFacts, RoaringBitmaps, ServerFacts, SetFacts};
 use super::faults::{self, DISK_ADVICE, MEMORY_ADVICE};
 use super::foreign_keys;
 use super::rights::{self, MissingRight, Purpose, SELECT};
 use crate::node::Fault;
 use crate::protocol::fencing::MAX_CELL_LEAD;
-use crate::protocol::ttl::ttl_for_round_trip;
+use crate::protocol::ttl::setting_for_round_trip;
 use crate::redis::connection::probe::finding::{Finding, Severity, counted};
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::settings;
@@ -23,8 +23,9 @@ const ROUND_TRIP_HEADROOM: u32 = 10;
 const WRITE_HEADROOM: u32 = 3;
 const SLOW_DISK_ADVICE: &str = "use a faster disk, which no other program uses";
 
-/// Returns the findings about one node. Latencies are compared with `request_timeout`, the timeout for lock requests.
-pub(crate) fn judge(node: &NodeFacts, request_timeout: Duration, prefix: &str) -> Vec<Finding> {
+/// Returns the findings about one node. Latencies are compared with the timeout for lock requests.
+pub(crate) fn judge(node: &NodeFacts, set: &SetFacts) -> Vec<Finding> {
+    let prefix = &*set.prefix;
     // A server that cannot be a node at all gets a single finding: its other settings are irrelevant.
     if let Some(finding) = deployment::sentinel_or_proxy(node) {
         return vec![finding];
@@ -42,7 +43,7 @@ pub(crate) fn judge(node: &NodeFacts, request_timeout: Duration, prefix: &str) -
             // If the server rejects every command, report only that, and omit the "could not be checked" finding for
             // each command.
             let rejects_everything = node.down.is_some() && !findings.is_empty();
-            let found = judge_server(server, node, request_timeout, prefix).into_iter();
+            let found = judge_server(server, node, set).into_iter();
             findings
                 .extend(found.filter(|finding| !rejects_everything || finding.severity != Severity::Unknown));
         }
@@ -108,12 +109,8 @@ fn fault_findings(node: &NodeFacts, prefix: &str) -> Vec<Finding> {
         .collect()
 }
 
-fn judge_server(
-    server: &ServerFacts,
-    node: &NodeFacts,
-    request_timeout: Duration,
-    prefix: &str,
-) -> Vec<Finding> {
+fn judge_server(server: &ServerFacts, node: &NodeFacts, set: &SetFacts) -> Vec<Finding> {
+    let prefix = &*set.prefix;
     let mut findings = Vec::from_iter(server.denied_database.map(rights::denied_database));
     findings.extend(rights::judge(&server.missing_rights, prefix));
     // If `SELECT` is forbidden, the examination stopped there, and has no other facts.
@@ -147,8 +144,8 @@ fn judge_server(
     findings.extend(foreign_keys::judge(node));
     findings.extend(counter_ahead(server));
     findings.extend(server.roaring_bitmaps.as_ref().map(roaring_bitmaps));
-    findings.extend(speed(server, node, request_timeout));
-    findings.extend(disk(server, request_timeout));
+    findings.extend(speed(server, node, set));
+    findings.extend(disk(server, set.request_timeout()));
     findings.extend(deployment::too_few_replicas(node));
     findings.extend(deployment::fail_over(server, node));
     findings.extend(failed_wake_up(server, node));
@@ -272,14 +269,13 @@ fn is_nearly_full(used: u64, limit: u64) -> bool {
 }
 
 /// Returns a finding if round trips or writes are too slow for the request timeout.
-fn speed(server: &ServerFacts, node: &NodeFacts, request_timeout: Duration) -> Option<Finding> {
-    let took = server.round_trip;
-    let enough = humantime::format_duration(ttl_for_round_trip(took));
-    let advice =
-        format!("use a TTL of {enough} or more, or nearer nodes, and look for slow commands (SLOWLOG)");
+fn speed(server: &ServerFacts, node: &NodeFacts, set: &SetFacts) -> Option<Finding> {
+    let (took, request_timeout) = (server.round_trip, set.request_timeout());
+    let enough = setting_for_round_trip(took, set.longest_lease_ttl);
+    let advice = format!("use {enough}, or nearer nodes, and look for slow commands (SLOWLOG)");
     if took * ROUND_TRIP_HEADROOM > request_timeout {
         let seen = format!(
-            "a round trip takes {}, and a request times out after {} (a tenth of the TTL)",
+            "a round trip takes {}, and a request times out after {} (a tenth of the lease TTL)",
             shown(took),
             shown(request_timeout)
         );
@@ -292,7 +288,7 @@ fn speed(server: &ServerFacts, node: &NodeFacts, request_timeout: Duration) -> O
     let written = *node.write.as_ref().ok()?;
     (written * WRITE_HEADROOM > request_timeout).then(|| {
         let seen = format!(
-            "a write took {}, and a request times out after {} (a tenth of the TTL)",
+            "a write took {}, and a request times out after {} (a tenth of the lease TTL)",
             shown(written),
             shown(request_timeout)
         );

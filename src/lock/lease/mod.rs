@@ -435,9 +435,12 @@ impl LeaseHandle {
     /// Until then, requests keep the timeout of the old TTL. A [`node_budget`](crate::LockRequest::node_budget) always stays.
     /// If the lease has a [note](crate::LockRequest::note), a longer TTL takes one more round trip, to store the note for that TTL.
     ///
+    /// If the request's [`ttl`](crate::LockRequest::ttl) is above the [guard window](crate::docs::design::glossary), any TTL up to
+    /// that one also does the same as `extend`: the keys get the request's TTL, and the lease gets one window.
+    ///
     /// # Errors
-    /// As [`extend`](Self::extend). [`ExtendError::Config`] if the TTL is out of bounds, longer than the present
-    /// [guard window](crate::docs::design::glossary), or too long for the lease's retention. The TTL is never shortened to fit, even with a watchdog.
+    /// As [`extend`](Self::extend). [`ExtendError::Config`] if the TTL is out of bounds, or too long for the lease's retention. A TTL
+    /// above the present guard window is also refused if it exceeds the request's TTL, or what is left of `max_hold`.
     ///
     /// # Cancel safety
     /// Cancel safe: nodes may extend, but the deadline moves only once a quorum has confirmed.
@@ -454,7 +457,7 @@ impl LeaseHandle {
 
     fn settings_with(&self, ttl: Duration) -> Result<LockSettings, ConfigError> {
         let stored_window = self.shared.client().set.connector.window();
-        LockOptions::lengthened(&self.shared.settings(), ttl, stored_window)
+        LockOptions::lengthened(&self.shared.settings(), self.shared.age(), ttl, stored_window)
     }
 
     fn fmt_as(&self, name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

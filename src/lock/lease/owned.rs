@@ -87,6 +87,11 @@ impl<L> OwnedLeases<L> {
         resources.into_iter().collect()
     }
 
+    /// Returns when the last of the keys that were left behind expires.
+    pub(crate) fn last_unreleased_expiry(&self) -> Option<Instant> {
+        lock(&self.unreleased).iter().map(|(_, expiry)| *expiry).max()
+    }
+
     /// Returns each lease, once for each value that owns it.
     pub(crate) fn all(&self) -> Vec<Arc<L>> {
         let resources = lock(&self.resources);

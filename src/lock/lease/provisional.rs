@@ -1,9 +1,11 @@
 //! Provisional leases: those that a multi-lock holds while it is still acquiring its other resources (C5, C6).
 //!
-//! A provisional lease has no watchdog and no minimum or maximum hold. It gets them once all resources are held.
+//! A provisional lease has no watchdog, no long keys, and no minimum or maximum hold. It gets them once all resources are held.
 //! The lease of a single lock gets its watchdog and its minimum hold when its call returns (A5).
 
+use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -58,6 +60,12 @@ impl Lease {
         let held_from = self.shared().change_settings(|own| own.held_from.take());
         wait.await;
         self.shared().change_settings(|own| own.held_from = held_from);
+    }
+
+    /// Makes later renewals send `key_ttl`. Returns whether the keys have had a shorter TTL so far.
+    pub(crate) fn raise_key_ttl(&self, key_ttl: Duration) -> bool {
+        self.shared()
+            .change_settings(|own| mem::replace(&mut own.key_ttl, key_ttl) < key_ttl)
     }
 
     /// Gives one lease of a multi-lock its final settings, once all resources are held. Its minimum and maximum hold count from

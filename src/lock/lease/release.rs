@@ -24,6 +24,7 @@ use crate::options::LockSettings;
 use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 use crate::request::Request;
 use crate::request::claim::ReleaseResult;
+use crate::request::context::Recurring;
 use crate::request::round::Round;
 use crate::sys::heap::pin_in_place;
 use crate::sys::metrics::{self, OutcomeGuard};
@@ -120,10 +121,19 @@ impl SharedLease {
             .is_some_and(|hold| has_long_keys_left(hold, state.settings()))
     }
 
+    /// Returns the time since the start of the successful attempt.
+    pub(super) fn age(&self) -> Duration {
+        self.now().since(self.started)
+    }
+
+    /// Returns for how long the keys may block the lock, at most, if nobody deletes them.
+    pub(crate) fn longest_block(&self) -> Duration {
+        self.settings().key_ttl_at(self.age())
+    }
+
     /// Makes a drain fail until the keys have expired.
     fn report_unreleased(&self) {
-        let age = self.now().since(self.started);
-        let expiry = Instant::now() + self.settings().key_ttl_at(age);
+        let expiry = Instant::now() + self.longest_block();
         self.leases.add_unreleased(self.resource.clone(), expiry);
     }
 }
@@ -171,6 +181,13 @@ impl Drop for Lease {
 }
 
 impl LeaseHandle {
+    /// Returns for how long the keys may block the lock if nobody deletes them. `None` unless they are long (E11).
+    #[cfg(feature = "_tool")]
+    pub(crate) fn time_of_long_keys(&self) -> Option<Duration> {
+        let lease = &self.shared;
+        lease.settings().has_long_keys().then(|| lease.longest_block())
+    }
+
     /// Lets the second client release the lock, and returns whether a quorum has replied in time. This waits because the process
     /// may exit right afterwards.
     fn release_blocking(&self) -> bool {
@@ -296,6 +313,23 @@ fn log_release(lease: &SharedLease, outcome: &ReleaseOutcome) {
             let (resource, held_ms) = (&*lease.resource, lease.held_ms());
             log::warn!(target: LOG_TARGET, resource, held_ms, "the lock was gone before it was released");
             metrics::lost(lease.label, "gone");
+        }
+        ReleaseOutcome::Uncertain(votes)
+            if lease.settings().has_long_keys()
+                && lease
+                    .clients
+                    .first
+                    .history()
+                    .mark_due(Recurring::UncertainRelease, Instant::now()) =>
+        {
+            let blocked = humantime::format_duration(whole_seconds(lease.longest_block()));
+            log::warn!(
+                target: LOG_TARGET,
+                resource = &*lease.resource,
+                cause = %votes,
+                "release not confirmed: if this process exits before the nodes answer, the lock may stay blocked for \
+                 up to {blocked}. Call drain before the exit"
+            );
         }
         ReleaseOutcome::Uncertain(votes) => {
             log::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), cause = %votes, "release not confirmed");

@@ -19,7 +19,7 @@ use crate::node::{Announcement, QueuePlace};
 use crate::protocol::quorum::quorum;
 use crate::request::claim::Claim;
 use crate::request::cleanup::{Cleanup, can_enter_runtime};
-use crate::request::context::Context;
+use crate::request::context::{Context, Recurring};
 use crate::request::reservation::Reservation;
 use crate::request::round::Round;
 use crate::request::{Operation, Outcome, Request, WaitersLeft};
@@ -265,7 +265,7 @@ impl SharedQueue {
     /// Logs that the queue passes over calls, unless the client has done so recently for any lock.
     fn warn_of_overload(&self, patience: Duration, now: Instant) {
         let context = &self.services.context;
-        if !context.history().mark_overload_warned(now) {
+        if !context.history().mark_due(Recurring::Overload, now) {
             return;
         }
         let resource = self.key()[self.services.prefix_len..].to_owned();

@@ -20,7 +20,7 @@ pub(crate) struct QueueId {
     /// Computed once, because each acquire looks its queue up several times.
     hash: u64,
     pub(super) key: Arc<str>,
-    pub(super) ttl: Duration,
+    pub(super) lease_ttl: Duration,
     pub(super) request_timeout: Duration,
     fencing: bool,
     pub(super) kind: Kind,
@@ -33,7 +33,7 @@ impl QueueId {
         QueueId {
             hash: KEY_HASHER.hash_one((times, &**key)),
             key: key.clone(),
-            ttl: settings.lease_ttl,
+            lease_ttl: settings.lease_ttl,
             request_timeout: settings.request_timeout,
             fencing: settings.fencing,
             kind: settings.kind,

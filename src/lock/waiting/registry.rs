@@ -98,7 +98,7 @@ impl LocalQueues {
                 client: services.context.client,
                 number: number as u32,
                 kind: id.kind,
-                ttl: id.ttl,
+                lease_ttl: id.lease_ttl,
                 request_timeout: id.request_timeout,
             };
             let first_call = FirstCall::new(identity, services.inbox.state());

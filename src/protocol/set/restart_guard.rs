@@ -34,7 +34,7 @@ pub(crate) fn heartbeat_period(window: Duration) -> Duration {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 pub struct Window {
-    /// The maximum TTL that clients may use.
+    /// The longest lease TTL that clients may use.
     pub(crate) shortest: Duration,
     /// How long a node that may have lost locks must not grant new ones.
     pub(crate) longest: Duration,

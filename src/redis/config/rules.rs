@@ -1,14 +1,14 @@
 //! A client's settings for the restart guard, and how they combine with a guard window that the nodes store.
 //!
 //! The restart guard keeps a node that may have lost its keys from granting locks until all earlier leases have expired
-//! (M2). The *guard window* is the longest TTL that this wait allows for.
+//! (M2). The *guard window* is the longest lease TTL that this wait allows for.
 
 use std::time::Duration;
 
 use crate::node::Advice;
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
-/// A client's registration lasts as long as its longest TTL. Up to this TTL, clients with the same list share one registration.
+/// A client's registration lasts as long as its longest lease TTL. Up to this time, clients with the same list share one registration.
 /// Above it, a client has its own registration, which it can delete at shutdown, so that it does not block clients with other
 /// lists for a long time.
 const MAX_SHARED_REGISTRATION_WINDOW: Duration = Duration::from_secs(300);
@@ -39,7 +39,7 @@ pub(crate) struct Rules {
     /// Whether the user has set `window`. If not, a value that is stored on the nodes takes precedence.
     pub(crate) is_window_set: bool,
     /// The same as `window`, unless the restart guard is off and the client's default TTL is longer.
-    pub(crate) longest_ttl: Duration,
+    pub(crate) longest_lease_ttl: Duration,
     /// Whether the restart guard is on.
     pub(crate) is_guarded: bool,
     pub(crate) accepts_eviction: bool,
@@ -55,9 +55,9 @@ impl Rules {
         heartbeat_period(stored.map_or(self.window, |stored| stored.longest))
     }
 
-    /// Returns the longest TTL that this client may use.
-    pub(crate) fn longest_ttl(&self, stored: Option<Window>) -> Duration {
-        stored.map_or(self.longest_ttl, |stored| stored.shortest)
+    /// Returns the longest lease TTL that this client may use.
+    pub(crate) fn longest_lease_ttl(&self, stored: Option<Window>) -> Duration {
+        stored.map_or(self.longest_lease_ttl, |stored| stored.shortest)
     }
 
     /// Returns the guard window that this client applies.
@@ -65,7 +65,7 @@ impl Rules {
         match stored {
             Some(stored) if self.is_window_set => stored.longest.max(self.window),
             Some(stored) => stored.longest,
-            None => self.longest_ttl,
+            None => self.longest_lease_ttl,
         }
     }
 
@@ -84,6 +84,6 @@ impl Rules {
     pub(crate) fn registers_alone(&self, stored: Option<Window>) -> bool {
         self.participation.registers()
             && stored.is_none()
-            && self.longest_ttl > MAX_SHARED_REGISTRATION_WINDOW
+            && self.longest_lease_ttl > MAX_SHARED_REGISTRATION_WINDOW
     }
 }

@@ -162,7 +162,7 @@ impl Heartbeat {
         Registration {
             client: self.client.clone(),
             mode,
-            lifetime: self.rules.longest_ttl(stored) + period,
+            lifetime: self.rules.longest_lease_ttl(stored) + period,
             fresh: period,
             view: view.to_string(),
             compatible: lock(&self.membership).compatible(),

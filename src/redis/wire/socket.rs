@@ -425,7 +425,8 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
     // Reset the connection on close. Otherwise the kernel could still deliver buffered requests much later, when a
-    // network partition ends.
+    // network partition ends, and a late `SET` would block a lock that nobody has got. The price is that an exit
+    // during a partition also discards the release, so the manual advises a long drain for long keys.
     socket.set_linger(Some(Duration::ZERO))?;
     // Keepalive does not run while bytes are unacknowledged. This ends such a connection after the same time, if it has died (T12).
     #[cfg(any(target_os = "linux", target_os = "android"))]

@@ -168,6 +168,11 @@ impl Cleanup {
         self.0.unfinished.is_empty() || nodes.lists().have_quorum(|number| is_clean(&nodes[number]))
     }
 
+    /// Returns when all accepted keys will have expired. `None` if a quorum has confirmed their deletion.
+    pub(crate) fn unconfirmed_until(&self) -> Option<Instant> {
+        (!self.is_confirmed_by_quorum()).then(|| *lock(&self.0.all_gone_by))
+    }
+
     /// Returns whether the node has yet to confirm a deletion of this owner token.
     pub(crate) fn is_deleting(&self, node: &Arc<dyn Voter>, key: &Arc<str>, owner: OwnerToken) -> bool {
         self.unconfirmed_deletion(node, key, owner).is_some()

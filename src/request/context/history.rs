@@ -15,7 +15,7 @@ use crate::sys::metrics::Label;
 
 /// `limit_warnings` is cleared at this size, because the number of semaphore names is unbounded.
 const MAX_LIMIT_WARNINGS: usize = 1_000;
-const OVERLOAD_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const RECURRING_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct History {
@@ -26,7 +26,16 @@ pub(crate) struct History {
     attempts: Recent,
     warnings: HashSet<Warning>,
     limit_warnings: BTreeSet<(Arc<str>, u16)>,
-    last_overload_warning: Option<Instant>,
+    last_logged: BTreeMap<Recurring, Instant>,
+}
+
+/// A warning that is logged at most once a minute, because each call of a busy service may have cause for it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Recurring {
+    /// A lock's queue passes over calls.
+    Overload,
+    /// No quorum has confirmed the release of long keys.
+    UncertainRelease,
 }
 
 /// A warning that is logged once for each label, or for each place in the caller's source.
@@ -79,13 +88,12 @@ impl History {
         self.warnings.insert(Warning::TightTtl(label))
     }
 
-    /// Records the warning that a lock's queue passes over calls. Returns `true` at most once a minute, when the caller should log it.
-    pub(crate) fn mark_overload_warned(&mut self, now: Instant) -> bool {
-        let is_due = self
-            .last_overload_warning
-            .is_none_or(|last| now >= last + OVERLOAD_WARNING_INTERVAL);
+    /// Records this warning. Returns `true` at most once a minute, when the caller should log it.
+    pub(crate) fn mark_due(&mut self, warning: Recurring, now: Instant) -> bool {
+        let last = self.last_logged.get(&warning);
+        let is_due = last.is_none_or(|last| now >= *last + RECURRING_WARNING_INTERVAL);
         if is_due {
-            self.last_overload_warning = Some(now);
+            self.last_logged.insert(warning, now);
         }
         is_due
     }

@@ -25,6 +25,7 @@ use crate::sys::deferred::DeferredTasks;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use history::History;
+pub(crate) use history::Recurring;
 use one_call::BatchMutex;
 
 /// The read timeout at the default connect timeout. A user with slow nodes raises the connect timeout, and this one grows with it.

@@ -325,7 +325,7 @@ impl World {
         builder
             .through_fred(self.is_through_fred)
             .fencing(!self.plain)
-            // No TTL may be longer than the guard window.
+            // No lease TTL may be longer than the guard window.
             .guard_window(MAX_TTL)
             .restart_guard(false)
     }

@@ -37,7 +37,7 @@ const LONG_KEYS: Simulation = Simulation {
         "kept through a change",
         "lost in a change",
         "kept through a stall",
-        "parked grant",
+        "handover",
     ],
     rare_events: &[],
 };
@@ -173,7 +173,7 @@ impl Scene {
         })
     }
 
-    /// Returns once the holder has the lock. Behind other holders, the nodes usually park its request (P1).
+    /// Returns once the holder has the lock. Behind other holders, the nodes would park a request with short keys (P1).
     fn start_holder(&mut self, is_behind_others: bool, may_stall: bool) {
         if is_behind_others {
             for (delay, time) in [(0, 1_000), (200, 20), (300, 20)] {
@@ -209,8 +209,12 @@ impl Scene {
             }
         };
         self.world.subscriber_step = usual_step;
-        if parked.contains(&owner.to_string()) {
-            self.world.note("parked grant", "");
+        assert!(
+            !parked.contains(&owner.to_string()),
+            "a request for long keys was parked"
+        );
+        if is_behind_others {
+            self.world.note("handover", "");
         }
     }
 

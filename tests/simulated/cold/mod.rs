@@ -95,6 +95,7 @@ mod standby;
 mod stored_window;
 mod storms;
 mod subscriptions;
+mod vanishing;
 mod wire;
 mod world;
 

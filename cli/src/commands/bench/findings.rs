@@ -7,6 +7,7 @@ use std::time::Duration;
 use humantime::format_duration;
 
 use super::Results;
+use super::plan::Plan;
 use super::round_trips::MeasuredNode;
 use super::tally::{Failures, ms};
 use crate::connect::nodes::merge_slot_warnings;
@@ -120,12 +121,9 @@ fn voting_problem(results: &Results, node: &MeasuredNode) -> Option<BenchFinding
     // node.
     let failed = node.failures.iter().last();
     match latencies.median().or(node.warm_up_latency) {
-        Some(median) if median >= quorlock::cli::default_request_timeout(plan.args.ttl) => {
+        Some(median) if median >= quorlock::cli::default_request_timeout(plan.lease_ttl) => {
             let facts = format!("{name} is too slow to vote: it usually takes {} ms", ms(median));
-            Some(advice(
-                "node_late",
-                with_ttl_advice(plan.args.ttl, &facts, median),
-            ))
+            Some(advice("node_late", with_ttl_advice(plan, &facts, median)))
         }
         None if results.interrupted.is_none() || failed.is_some() => {
             let no_time = "the measurement ended before its turn, use a longer --duration";
@@ -187,7 +185,7 @@ fn slow_nodes(results: &Results, voting: &[&MeasuredNode]) -> Vec<BenchFinding> 
 
 /// Returns a finding about whether the TTL is long enough for the worst p99 latency, or `None` if there are no samples.
 fn ttl_finding(results: &Results, voting: &[&MeasuredNode]) -> Option<BenchFinding> {
-    let ttl = results.plan.args.ttl;
+    let plan = &results.plan;
     let nodes = voting.iter().map(|node| (node.name.to_string(), &node.unfenced));
     let loads = results.loads.iter().filter(|load| !load.is_contended);
     let loads = loads.map(|load| (format!("acquire, {}", load.name()), &load.acquire));
@@ -196,23 +194,31 @@ fn ttl_finding(results: &Results, voting: &[&MeasuredNode]) -> Option<BenchFindi
         .filter_map(|(what, latencies)| Some((latencies.percentile(99.0)?, what)))
         .max()?;
     let facts = format!("1 % of requests take {} ms or more ({what})", ms(took));
-    if took * quorlock::cli::ROUND_TRIPS_IN_A_TTL > ttl {
-        return Some(advice("node_budget", with_ttl_advice(ttl, &facts, took)));
+    if took * quorlock::cli::ROUND_TRIPS_IN_A_TTL > plan.lease_ttl {
+        return Some(advice("node_budget", with_ttl_advice(plan, &facts, took)));
     }
     Some(note(
         "node_budget",
-        format!("{facts}. A TTL of {} is long enough.", format_duration(ttl)),
+        format!(
+            "{facts}. A TTL of {} is long enough.",
+            format_duration(plan.lease_ttl)
+        ),
     ))
 }
 
-/// Appends to `facts` the request timeout that results from `ttl`, and a TTL that would be long enough for a latency of
-/// `took`.
-fn with_ttl_advice(ttl: Duration, facts: &str, took: Duration) -> String {
-    let enough = format_duration(quorlock::cli::ttl_for_round_trip(took));
-    let timeout = format_duration(quorlock::cli::default_request_timeout(ttl));
-    let ttl = format_duration(ttl);
+/// Appends to `facts` the request timeout that the user's locks get, and the settings that would be enough for a
+/// latency of `took`.
+fn with_ttl_advice(plan: &Plan, facts: &str, took: Duration) -> String {
+    let enough = quorlock::cli::setting_for_round_trip(took, plan.longest_lease_ttl);
+    let timeout = format_duration(quorlock::cli::default_request_timeout(plan.lease_ttl));
+    let limit = if plan.lease_ttl < plan.args.ttl {
+        "guard window"
+    } else {
+        "TTL"
+    };
+    let length = format_duration(plan.lease_ttl);
     format!(
-        "{facts}, and with a TTL of {ttl} the request timeout is {timeout} (a tenth of the TTL). Use a TTL of {enough} or more."
+        "{facts}, and with a {limit} of {length} the request timeout is {timeout} (a tenth of the {limit}). Use {enough}."
     )
 }
 

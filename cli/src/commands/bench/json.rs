@@ -34,7 +34,7 @@ pub(crate) fn document(results: &Results) -> Value {
     json!({
         "keys": plan.keys(),
         "ttl_ms": millis(plan.args.ttl),
-        "node_budget_ms": millis(quorlock::cli::default_request_timeout(plan.args.ttl)),
+        "node_budget_ms": millis(quorlock::cli::default_request_timeout(plan.lease_ttl)),
         "lock_ttl_ms": millis(plan.lock_ttl),
         "counter_retention_ms": millis(plan.retention),
         "fencing": !plan.args.no_fencing,

@@ -118,7 +118,9 @@ async fn with_nodes(
 ) -> Result<End, Failure> {
     let args = &plan.args;
 
-    let builder = configure(nodes::builder(&args.nodes, urls)?, args);
+    let builder = nodes::builder(&args.nodes, urls)?;
+    let has_restart_guard = builder.has_restart_guard();
+    let builder = configure(builder, args);
     let redlock = match signals.or(nodes::connect(builder, late_nodes::LOCK_GRACE)).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
@@ -131,7 +133,7 @@ async fn with_nodes(
     if let Err(signal) = signals.or(answered).await {
         return Ok(End::by(signal));
     }
-    plan.limit_ttl(redlock.guard_window());
+    plan.limit_ttl(has_restart_guard, redlock.guard_window());
     let mut results = Results {
         nodes: redlock.nodes().into_iter().map(MeasuredNode::new).collect(),
         partitions: redlock.partitions().len(),

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use humantime::format_duration;
-use quorlock::{LockRequest, Redlock};
+use quorlock::cli::{default_request_timeout, lease_ttl};
+use quorlock::{LockRequest, MAX_TTL, Redlock};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +25,11 @@ pub(crate) struct Plan {
     name: String,
     /// The options, with `tasks` sorted and starting at 1.
     pub(crate) args: Bench,
-    /// The TTL of the benchmark's locks. It may be shorter than `args.ttl`, which is the TTL that the advice is about.
+    /// The TTL that the user's leases get with `args.ttl`. The advice is about this TTL.
+    pub(crate) lease_ttl: Duration,
+    /// The most that a longer `args.ttl` alone could raise `lease_ttl` to.
+    pub(crate) longest_lease_ttl: Duration,
+    /// The TTL of the benchmark's locks, which may be shorter than `lease_ttl`.
     pub(crate) lock_ttl: Duration,
     /// The request timeout for each node.
     pub(crate) request_timeout: Duration,
@@ -51,16 +56,27 @@ impl Plan {
         Ok(Plan {
             name: format!("bench:{:012x}:", fastrand::u64(..1 << 48)),
             args,
+            lease_ttl: ttl,
+            longest_lease_ttl: MAX_TTL,
             lock_ttl,
-            request_timeout: quorlock::cli::default_request_timeout(ttl).min(lock_ttl / 2),
+            request_timeout: default_request_timeout(ttl).min(lock_ttl / 2),
             retention: DEFAULT_RETENTION,
         })
     }
 
-    /// Caps the locks' TTL at the stored guard window, because the library rejects longer TTLs.
-    pub(crate) fn limit_ttl(&mut self, guard_window: Option<Duration>) {
-        self.lock_ttl = self.lock_ttl.min(guard_window.unwrap_or(Duration::MAX));
-        self.request_timeout = self.request_timeout.min(self.lock_ttl / 2);
+    /// Applies the guard window of the user's clients. The benchmark's own client has no restart guard, so only a
+    /// stored window limits its locks.
+    pub(crate) fn limit_ttl(&mut self, has_restart_guard: bool, stored_window: Option<Duration>) {
+        [self.lease_ttl, self.longest_lease_ttl] = [self.args.ttl, MAX_TTL].map(|ttl| {
+            lease_ttl(
+                Some(ttl),
+                self.args.guard_window,
+                has_restart_guard,
+                stored_window,
+            )
+        });
+        self.lock_ttl = self.lock_ttl.min(stored_window.unwrap_or(Duration::MAX));
+        self.request_timeout = default_request_timeout(self.lease_ttl).min(self.lock_ttl / 2);
     }
 
     /// Returns the number of measurements: one of the round trips, one for each task count, and one of a contended lock.

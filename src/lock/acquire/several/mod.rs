@@ -66,8 +66,13 @@ impl AcquireAll {
             retry,
             ..
         } = parts[0].clone();
+        let mut provisional = settings.provisional();
+        // The call may hold one part while it waits for another, so only `complete` makes the keys long (C5).
+        if parts.len() > 1 {
+            provisional.key_ttl = provisional.lease_ttl;
+        }
         for part in &mut parts {
-            part.settings = settings.provisional();
+            part.settings = provisional;
         }
         AcquireAll {
             context,
@@ -340,7 +345,7 @@ impl AcquireAll {
 
     /// Checks that all leases are still valid. First renews each lease from an earlier attempt that would end
     /// too soon (C6): before the minimum hold is over or, without a watchdog, before the leases of the last
-    /// attempt.
+    /// attempt. Also renews each lease whose keys still lack the key TTL (C5).
     async fn complete(&self) -> Result<(), PartFailure> {
         let leases: Vec<&Lease> = self.held.values().collect();
         let Some(last) = latest(&leases) else {
@@ -353,7 +358,8 @@ impl AcquireAll {
         let needed = (last.shared().started + relied_on).since(last.shared().now());
         let mut renewals = Vec::new();
         for (part, lease) in &self.held {
-            if lease.owner() != last.owner() && lease.remaining() < needed {
+            let had_short_keys = lease.raise_key_ttl(self.settings.key_ttl);
+            if had_short_keys || (lease.owner() != last.owner() && lease.remaining() < needed) {
                 renewals.push(renew(*part, lease));
             }
         }

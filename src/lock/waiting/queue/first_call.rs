@@ -239,7 +239,7 @@ mod tests {
             client: ClientId::new(1),
             number: 7,
             kind: Kind::Exclusive,
-            ttl: TTL,
+            lease_ttl: TTL,
             request_timeout: TTL / 10,
         };
         let (mut notes, mut queue) = (FirstCall::new(id, inbox), LocalQueue::new(id, inbox));

@@ -41,7 +41,7 @@ impl LocalQueue {
         self.grants.insert(Grant {
             permit: self.permit_of(winner.owner),
             since: now,
-            until: now + self.id.ttl,
+            until: now + self.id.lease_ttl,
             location: winner.location.filter(|_| self.id.kind == Kind::Exclusive),
             entry,
             leaves_at: (entry.is_some() && self.has_seen_others()).then(|| now + self.turn()),

@@ -101,7 +101,7 @@ pub(super) struct Identity {
     pub(super) client: ClientId,
     pub(super) number: u32,
     pub(super) kind: Kind,
-    pub(super) ttl: Duration,
+    pub(super) lease_ttl: Duration,
     pub(super) request_timeout: Duration,
 }
 
@@ -226,7 +226,10 @@ impl LocalQueue {
         let has_turn = self.schedule.has_turn() && !self.is_listening();
         let may_bypass = has_turn || (self.others == OtherWaiters::Unlikely && !expects_contention);
         let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed && !may_bypass;
-        let timeout = self.id.request_timeout.min(default_request_timeout(self.id.ttl));
+        let timeout = self
+            .id
+            .request_timeout
+            .min(default_request_timeout(self.id.lease_ttl));
         let limit = (self.turn() + PARKED_BEYOND_TURN).min(timeout);
         let is_worth_parking = self.parking.attempt_began();
         Some(AttemptPlan {

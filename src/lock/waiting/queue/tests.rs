@@ -55,7 +55,7 @@ impl Driver {
             client: ClientId::new(1),
             number: 1,
             kind,
-            ttl: TTL,
+            lease_ttl: TTL,
             request_timeout: TTL / 10,
         };
         Driver {

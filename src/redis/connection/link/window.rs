@@ -1,4 +1,4 @@
-//! The guard window that an operator has stored on the nodes: the longest TTL that clients may use, and so the time for
+//! The guard window that an operator has stored on the nodes: the longest lease TTL that clients may use, and so the time for
 //! which a restarted node must grant no locks (M8).
 //!
 //! Only the heartbeat writes it. The nodes' tasks and the lock requests read it.

@@ -36,7 +36,7 @@ async fn resent_acquire_changes_the_generation() {
         rules: Rules {
             window: TEST_TIMEOUT,
             is_window_set: true,
-            longest_ttl: TEST_TIMEOUT,
+            longest_lease_ttl: TEST_TIMEOUT,
             is_guarded: false,
             accepts_eviction: false,
             eviction_advice: None,

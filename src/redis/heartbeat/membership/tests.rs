@@ -18,7 +18,7 @@ impl Client {
         let mut membership = Membership::new(Rules {
             window: 6 * PERIOD,
             is_window_set: false,
-            longest_ttl: 6 * PERIOD,
+            longest_lease_ttl: 6 * PERIOD,
             is_guarded: true,
             accepts_eviction: false,
             eviction_advice: None,

@@ -179,8 +179,8 @@ fn whole_millis(ttl: Duration) -> Duration {
     Duration::from_millis(ttl.as_millis() as u64)
 }
 
-/// Returns the longest TTL of the client's locks. A default TTL may exceed the window only without the restart guard.
-fn longest_ttl(settings: &Settings) -> Duration {
+/// Returns the longest lease TTL of the client's locks. A default TTL may exceed the window only without the restart guard.
+fn longest_lease_ttl(settings: &Settings) -> Duration {
     let is_guarded = settings.guard.unwrap_or(true);
     let own = if settings.at_client && !is_guarded {
         settings.ttl
@@ -193,7 +193,7 @@ fn longest_ttl(settings: &Settings) -> Duration {
 /// Returns the TTL after the guard window has shortened it, as it does for a renewed lease.
 fn ttl_in_use(settings: &Settings) -> Duration {
     if settings.watchdog {
-        settings.ttl.min(longest_ttl(settings))
+        settings.ttl.min(longest_lease_ttl(settings))
     } else {
         settings.ttl
     }
@@ -219,6 +219,6 @@ fn are_valid(settings: &Settings) -> bool {
             .is_none_or(|request_timeout| !request_timeout.is_zero() && request_timeout < ttl)
         && settings.max_hold.is_none_or(|most| !most.is_zero())
         && settings.window <= MAX_TTL
-        && ttl_in_use(settings) <= longest_ttl(settings)
+        && ttl_in_use(settings) <= longest_lease_ttl(settings)
         && (retention == Duration::MAX || (retention >= least_retention && retention <= MAX_RETENTION))
 }
