@@ -1,6 +1,6 @@
 //! The last release and today's tool share a lock whose TTL exceeds the guard window.
 
-use super::{TODAY, both_ways, end};
+use super::{both_ways, end};
 use crate::support::Running;
 
 #[tokio::test]
@@ -13,9 +13,7 @@ async fn releases_share_a_lock_with_a_long_ttl() {
         other.ends("run --ttl 10m --wait 1s job -- true", 75).await;
         let shown = other.json("show job").await;
         assert_eq!(shown["note"], "first", "{shown}");
-        if one.path == TODAY {
-            assert!(shown["remaining_ms"].as_u64().unwrap() > 60_000, "{shown}");
-        }
+        assert!(shown["remaining_ms"].as_u64().unwrap() > 60_000, "{shown}");
 
         // The waiter must not sleep until the long keys expire.
         let mut waiter = Running::start(other.command("--json run --ttl 10m --wait forever job -- true"));
