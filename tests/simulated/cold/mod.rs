@@ -115,9 +115,9 @@ type Scenario = fn(u64, SharedLedger);
 
 struct Simulation {
     scenario: Scenario,
-    /// The number of seeds in `make test`, and together with those that `make thorough` adds.
+    /// The usual number of seeds, and their number together with those that `QUORLOCK_THOROUGH` adds.
     seeds: (u64, u64),
-    /// The events that must occur in the seeds of `make test`. Otherwise the runs prove nothing about these events.
+    /// The events that must occur in the usual seeds. Otherwise the runs prove nothing about these events.
     events: &'static [&'static str],
     /// Further events that must occur in the thorough pass.
     rare_events: &'static [&'static str],

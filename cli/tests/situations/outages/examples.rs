@@ -1,4 +1,4 @@
-//! Single situations that are short enough for `make test`.
+//! Single situations that are short enough for the gate.
 
 use super::situation::{Caller, Outage, Phase, Situation, Transport};
 use super::stage::assert_only_delays;

@@ -287,7 +287,7 @@ fn served_calls_have_time_left_after_the_release() {
 }
 
 /// Any change of the library draws the schedules' outcomes anew, so the test allows for three standard
-/// deviations. The few schedules of `make test` show only that O7 helps at all.
+/// deviations. The few usual schedules show only that O7 helps at all.
 #[test]
 fn passing_over_helps_clients_that_just_fill_the_lock_in_half_of_the_schedules() {
     /// Measured with 0.2.16, in 100 schedules.

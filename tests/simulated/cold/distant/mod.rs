@@ -33,7 +33,7 @@ use super::{SharedLedger, Simulation};
 use layout::Layout;
 use run::Run;
 
-/// One seed in this many runs the load of `backlog.rs`, which is costly. `make test` has one of these.
+/// One seed in this many runs the load of `backlog.rs`, which is costly. The usual seeds include one of these.
 const SEEDS_PER_LOAD: u64 = 8;
 
 pub(super) const DISTANT: Simulation = Simulation {
