@@ -124,6 +124,16 @@ impl Forwarder {
         Forwarder::start(server, move || (rewrite.clone(), unchanged)).await
     }
 
+    /// Forwards to `server`, and removes the `maxmemory` settings from its `INFO`, as some hosted services do.
+    pub async fn hiding_eviction_policy(server: SocketAddr) -> Forwarder {
+        const SCRIPT: &str = r"return (redis.call('INFO', unpack(ARGV)):gsub('\nmaxmemory[^\n]*', ''))";
+        let hide = |words: &[String]| {
+            let call = ["EVAL", SCRIPT, "0"].map(String::from);
+            (words[0] == "INFO").then(|| [&call, &words[1..]].concat())
+        };
+        Forwarder::rewriting(server, hide).await
+    }
+
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }

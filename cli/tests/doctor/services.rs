@@ -60,6 +60,17 @@ async fn scripts_declare_their_keys_and_call_no_info() {
     assert!(checked > 0);
 }
 
+#[tokio::test]
+async fn only_the_doctor_mentions_a_hidden_eviction_policy() {
+    let testbed = one_node().await;
+    let service = Forwarder::hiding_eviction_policy(testbed.nodes()[0].addr()).await;
+    let urls = [service.url()];
+    let (code, found, told) = examine(&urls, &[]).await;
+    assert!(code == Some(0) && found.contains("0 eviction_hidden"), "{told:#}");
+    let (code, output) = outcome(&urls, &["run", "job", "--", "true"]).await;
+    assert!(code == 0 && !output.contains("evict"), "{output}");
+}
+
 /// The user may run every command, but may not touch counter keys. Only a real lock shows that.
 #[tokio::test]
 async fn failing_lock_is_an_error() {

@@ -127,7 +127,7 @@ fn judge_server(server: &ServerFacts, node: &NodeFacts, set: &SetFacts) -> Vec<F
             {
                 findings.push(finding);
             }
-            if let Some(may_evict) = settings::eviction(info) {
+            if let Some(may_evict) = settings::eviction(info).or_else(|| hidden_eviction_policy(info)) {
                 findings.push(may_evict);
                 findings.extend(rights::judge_for_backups(&server.missing_rights));
             }
@@ -201,6 +201,18 @@ fn persistence(info: &Info, node: &NodeFacts) -> Vec<Finding> {
 
 fn has_failed(info: &Info, status_field: &str) -> bool {
     info.text(status_field).is_some_and(|status| status != "ok")
+}
+
+/// Reports a server that hides its eviction policy. No setting ends that, so `--strict` accepts the finding.
+fn hidden_eviction_policy(info: &Info) -> Option<Finding> {
+    settings::hides_eviction_policy(info).then(|| Finding {
+        is_optional: true,
+        ..Finding::warning(
+            "eviction_hidden",
+            "the server hides its maxmemory-policy: if it evicts keys once it is full, the node grants no locks",
+            "check in the service's settings that the policy is noeviction",
+        )
+    })
 }
 
 /// Reports a cell that is ahead of the clock. Lowering it would lower tokens, so `--strict` cannot demand a remedy.

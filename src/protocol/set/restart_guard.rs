@@ -144,8 +144,12 @@ impl Guard {
     }
 
     /// Returns whether the node's restart guard was started by an eviction, and not by a restart or by joining the node list.
+    ///
+    /// The first heartbeat on a new server finds all evictions of that server's past. Those are not blamed,
+    /// because the node has a guard anyway, and its user needs the advice for a new server.
     pub(crate) fn is_for_eviction(&self, record: &Record) -> bool {
-        self.evicted > record.began_or_resumed() && self.evicted >= self.joined
+        let first_heartbeat_by = after(record.began_or_resumed(), self.heartbeat_period);
+        self.evicted > first_heartbeat_by && self.evicted >= self.joined
     }
 }
 

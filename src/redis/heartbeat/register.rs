@@ -18,7 +18,7 @@ use crate::redis::connection::link::Link;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::replication::replication;
-use crate::redis::connection::probe::settings::eviction_policy;
+use crate::redis::connection::probe::settings::may_evict;
 use crate::redis::scripts::client_info::FurtherNodes;
 use crate::redis::scripts::lock::Target;
 use crate::redis::scripts::names::{ANSWER_OTHER_INCARNATION, TEXT_OWNER_FIELD};
@@ -256,7 +256,7 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
             record: target.record.clone(),
             set_record,
             now: number(now)?,
-            may_evict: eviction_policy(info).is_some(),
+            may_evict: may_evict(info),
             evictions: info.number("evicted_keys"),
         },
         others: others

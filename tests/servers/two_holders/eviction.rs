@@ -7,6 +7,8 @@ use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{AcquireError, Period, Redlock};
 
 use crate::two_holders::{short, wide};
+use common::forwarder::Forwarder;
+use common::log::Log;
 use common::{PATIENCE, calls, eventually, info, tell};
 
 pub(crate) async fn evicting() -> Testbed {
@@ -43,8 +45,30 @@ async fn assert_left_out(redlock: &Redlock) {
 #[tokio::test]
 async fn eviction_gives_no_second_holder_and_keeps_mark() {
     let testbed = evicting().await;
-    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
-    let redlock = wide(&urls).connect().await.unwrap();
+    assert_one_holder_and_mark(&testbed.urls(), &testbed.nodes()[0]).await;
+}
+
+#[tokio::test]
+async fn eviction_under_a_hidden_policy_gives_no_second_holder_and_keeps_mark() {
+    let testbed = evicting().await;
+    let node = &testbed.nodes()[0];
+    let service = Forwarder::hiding_eviction_policy(node.addr()).await;
+    assert_one_holder_and_mark(&[service.url()], node).await;
+}
+
+/// Most such servers never evict, and their users cannot show the policy to end a warning.
+#[tokio::test]
+async fn a_hidden_policy_costs_no_lock_and_no_warning_while_nothing_is_evicted() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let service = Forwarder::hiding_eviction_policy(testbed.nodes()[0].addr()).await;
+    let (log, _guard) = Log::start();
+    let redlock = wide(&[service.url()]).connect().await.unwrap();
+    assert!(redlock.lock("job").within(PATIENCE).await.unwrap().is_held());
+    assert_eq!(log.lines("WARN", "evict"), 0, "{}", log.text());
+}
+
+async fn assert_one_holder_and_mark(urls: &[String], node: &TestNode) {
+    let redlock = wide(urls).connect().await.unwrap();
     let period = Period::containing(SystemTime::now(), Duration::from_secs(365 * 24 * 3_600)).unwrap();
     let first = redlock.lock("job").try_acquire().await.unwrap();
     first.mark_done(period).await.unwrap();
@@ -52,9 +76,9 @@ async fn eviction_gives_no_second_holder_and_keeps_mark() {
     // Before its next heartbeat, and after a client has stored the count.
     assert_left_out(&redlock).await;
     for _ in 0..2 {
-        assert_left_out(&wide(&urls).connect().await.unwrap()).await;
+        assert_left_out(&wide(urls).connect().await.unwrap()).await;
     }
-    let daring = wide(&urls).accept_eviction(true).connect().await.unwrap();
+    let daring = wide(urls).accept_eviction(true).connect().await.unwrap();
     let second = daring.lock("job").try_acquire().await.unwrap();
     assert!(first.fencing_token() < second.fencing_token());
     assert!(second.is_done(period).await.unwrap());

@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::clock::Clock;
 use super::faults::Fault::{self, *};
-use super::server::Server;
+use super::server::{HIDDEN_POLICY, Server};
 
 /// The kinds of server faults in a run. Most themes have only one kind, so that the protection against one fault cannot hide a
 /// missing protection against another.
@@ -153,7 +153,7 @@ impl Plan {
         let is_mixed = self.has(Empty);
         let evicts = self.has(Evict) && (!is_mixed || rng.bool());
         let policy = if evicts {
-            ["volatile-lru", "volatile-lru", "allkeys-lru"][rng.usize(..3)]
+            ["volatile-lru", HIDDEN_POLICY, "allkeys-lru"][rng.usize(..3)]
         } else {
             "noeviction"
         };

@@ -18,6 +18,9 @@ thread_local! {
     static SCRIPTS: RefCell<Vec<Rc<Script>>> = RefCell::default();
 }
 
+/// The policy of a server that evicts keys with an expiry, and whose `INFO` lacks the `maxmemory` settings.
+pub(super) const HIDDEN_POLICY: &str = "hidden";
+
 pub(super) struct Script {
     text: Vec<u8>,
     digest: String,
@@ -126,6 +129,10 @@ impl Server {
             ..
         } = *self;
         let limit = if policy == "noeviction" { 0 } else { 1 << 23 };
+        let memory = match policy {
+            HIDDEN_POLICY => "used_memory:1000000".to_owned(),
+            _ => format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}"),
+        };
         let uptime = self
             .started_at
             .map_or(86_400, |start| self.keyspace.now / 1_000_000 - start / 1_000_000);
@@ -138,10 +145,7 @@ impl Server {
                 "server",
                 format!("redis_version:{version}\r\nrun_id:{run_id:040x}\r\nuptime_in_seconds:{uptime}"),
             ),
-            (
-                "memory",
-                format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}"),
-            ),
+            ("memory", memory),
             (
                 "persistence",
                 format!("aof_enabled:{}", u8::from(self.is_durable)),

@@ -82,10 +82,21 @@ pub(crate) fn fsync_unreadable() -> Finding {
     )
 }
 
-/// Returns the server's `maxmemory-policy`, unless that is `noeviction`.
+/// Returns the server's `maxmemory-policy`, unless that is `noeviction` or the server hides it.
 pub(crate) fn eviction_policy(info: &Info) -> Option<&str> {
     info.text("maxmemory_policy")
         .filter(|policy| *policy != "noeviction")
+}
+
+/// Returns whether the server counts evictions, but does not show its policy, as some hosted services do.
+pub(crate) fn hides_eviction_policy(info: &Info) -> bool {
+    info.text("maxmemory_policy").is_none() && info.number("evicted_keys").is_some()
+}
+
+/// Returns whether clients must expect the server to evict lock keys (M2). A server that shows neither its
+/// policy nor a count of evictions is trusted, because no client could notice an eviction there.
+pub(crate) fn may_evict(info: &Info) -> bool {
+    eviction_policy(info).is_some() || hides_eviction_policy(info)
 }
 
 /// Fails if the server may evict, and does not count its evictions. A lost lock could then start no restart guard (M2).
@@ -156,6 +167,18 @@ mod tests {
                 is_fit,
                 "{info}"
             );
+        }
+    }
+
+    #[test]
+    fn hidden_policy_may_evict_if_evictions_are_counted() {
+        for (info, expected) in [
+            ("maxmemory_policy:noeviction\nevicted_keys:7", false),
+            ("maxmemory_policy:volatile-lru\nevicted_keys:0", true),
+            ("evicted_keys:0", true),
+            ("", false),
+        ] {
+            assert_eq!(may_evict(&Info::read(info)), expected, "{info}");
         }
     }
 
