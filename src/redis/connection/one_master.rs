@@ -12,7 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::probe::{self, info::Info};
-use crate::node::Fault;
+use crate::node::{Fault, Unfit};
 use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::node::known_masters::{AddressReport, KnownMasters};
 use crate::protocol::timeouts::CONNECTION_ATTEMPT_DELAY;
@@ -32,6 +32,8 @@ pub(crate) struct OneMaster {
     known: Arc<Mutex<KnownMasters>>,
     /// Whether the restart guard is on. A user who has turned it off has accepted a second holder.
     refuses_several: bool,
+    /// The fault of a name with several masters that was used anyway, until the caller takes it for a warning.
+    tolerated: Mutex<Option<Unfit>>,
 }
 
 /// A connection that is in use, and how to ask its host name's other addresses.
@@ -50,7 +52,13 @@ impl OneMaster {
         OneMaster {
             known,
             refuses_several,
+            tolerated: Mutex::default(),
         }
+    }
+
+    /// Returns the fault that [`choose`](Self::choose) has tolerated since the last call, if any.
+    pub(crate) fn take_tolerated(&self) -> Option<Unfit> {
+        lock(&self.tolerated).take()
     }
 
     /// Records the server of a connection that is put to use.
@@ -113,6 +121,10 @@ impl OneMaster {
                 return lock(&self.known).only_master(reports).map_err(Fault::Unfit);
             }
             reports.retain(|_, report| matches!(report, AddressReport::Master(_)));
+            // The client's own record of the masters would remember a refusal.
+            if let Err(several) = KnownMasters::default().only_master(reports.clone()) {
+                *lock(&self.tolerated) = Some(several);
+            }
             Ok(reports.into_keys().collect())
         })
     }

@@ -4,6 +4,7 @@ use std::cell::{OnceCell, RefCell};
 use std::net::IpAddr;
 use std::rc::Rc;
 
+use common::log::Log;
 use fastrand::Rng;
 use quorlock::{ConnectError, NodeConfig, RedlockBuilder};
 use tokio::time::sleep;
@@ -234,6 +235,7 @@ fn two_masters_get_no_vote_and_no_write() {
         let error = connect(&mut world, true).0.unwrap_err().to_string();
         let masters = format!("({}, {})", address(MASTER), address(STRANGER));
         assert!(error.contains(&masters), "{error}");
+        assert!(error.contains("stop all clients"), "{error}");
         start_contender(&mut world, 1_000);
         world.pass(2 * GUARD);
         let calls = [MASTER, STRANGER].map(|node| world.nodes[node].server.script_calls);
@@ -259,9 +261,33 @@ fn connect_waits_until_the_name_has_one_master() {
 }
 
 #[test]
-fn a_client_without_the_restart_guard_uses_one_of_two_masters() {
+fn a_client_without_the_restart_guard_uses_one_of_two_masters_and_warns_once() {
+    let (log, _guard) = Log::start();
     let (mut world, _) = named(0, &[MASTER, STRANGER]);
+    start(&mut world, async |host, builder| {
+        let redlock = builder.restart_guard(false).connect().await.unwrap();
+        sleep(ms(WINDOW)).await;
+        drop(redlock.lock(JOB).try_acquire().await.unwrap());
+        host.note("locked", "");
+    });
+    world.pass(HEARTBEAT_PERIOD);
+    // After a restart, neither address has the client's last server, so the client compares them again.
+    for node in [MASTER, STRANGER] {
+        world.nodes[node].server = world.plan.server(&mut world.rng);
+        world.nodes[node].generation += 1;
+    }
+    world.pass(WINDOW);
+    assert!(world.ledger.borrow().has("locked"));
+    let masters = format!("different masters ({}, {})", address(MASTER), address(STRANGER));
+    assert_eq!(log.lines("WARN", &masters), 1, "{}", log.text());
+}
+
+#[test]
+fn a_client_without_the_restart_guard_does_not_warn_of_harmless_addresses() {
+    let (log, _guard) = Log::start();
+    let (mut world, _) = named(0, &[MASTER, ALIAS, REPLICA, DEAD]);
     connect(&mut world, false).0.unwrap();
+    assert_eq!(log.lines("WARN", "different masters"), 0, "{}", log.text());
 }
 
 /// Returns the connections, the `INFO`s and the time that a job needs, with a lease that outlasts some heartbeats.

@@ -153,10 +153,11 @@ pub enum Unfit {
         /// How many replicas were seen.
         replicas: usize,
     },
-    /// The node's host name has the addresses of different masters. Only a client with the restart guard refuses that.
+    /// The node's host name has the addresses of different masters. A client without the restart guard only
+    /// logs this as a warning.
     #[error(
-        "its host name leads to different masters ({}), which would each grant the same lock: give all clients a name \
-         that only one server has. Compose projects that share a network also share the names of their services",
+        "its host name leads to different masters ({}), which would each grant the same lock, as when Compose \
+         projects share a network: stop all clients first, and then give them a name that only one server has",
         Vec::from_iter(.addresses.iter().map(SocketAddr::to_string)).join(", ")
     )]
     #[non_exhaustive]

@@ -36,6 +36,8 @@ use crate::sys::{log, micros};
 const LOG_TARGET: &str = "quorlock::redis::settings";
 /// A target of its own lets a process that connects every minute hide the warning.
 const EVICTION_TARGET: &str = "quorlock::eviction";
+/// The tool hides `LOG_TARGET` in commands that show the servers' settings, but those do not show this warning.
+const SEVERAL_MASTERS_TARGET: &str = "quorlock::redis";
 
 pub(crate) struct Endpoint {
     /// Identifies the node in `run_ids`.
@@ -122,9 +124,15 @@ impl Endpoint {
         self.choose_master(route?).await
     }
 
-    /// Points `route` to the master among its host name's addresses. Fails if there are several (R7).
+    /// Points `route` to the master among its host name's addresses. Fails if there are several, or only warns
+    /// if the restart guard is off (R7).
     pub(super) async fn choose_master(&self, route: Route) -> Result<Route, Fault> {
         let chosen = self.one_master.choose(route, &self.addresses).await;
+        if let Some(several) = self.one_master.take_tolerated()
+            && self.is_first_warning("several masters".to_owned())
+        {
+            log::warn!(target: SEVERAL_MASTERS_TARGET, node = &*self.name, "{several}");
+        }
         chosen.inspect_err(|_| self.signs_of_move.add())
     }
 
