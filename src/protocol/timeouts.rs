@@ -66,7 +66,8 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// after 30 s, and a failed election is repeated after 6 minutes. A cluster's defaults need a minute and a half for the same.
 pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long `connect` waits for a passing state of the servers to end, if its caller has no limit (R1). A proxy
-/// or DNS follows a failover by then, and a wrong address must be reported in the end.
+/// or DNS follows a failover by then, and a wrong address must be reported in the end. A caller with a longer
+/// limit gets a warning after this time, whose text says "a minute".
 pub(crate) const PASSING_STATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `Redlock::ready` waits for a reconnecting node before it estimates the wait without that node. Covers a quick reconnect.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);

@@ -48,7 +48,10 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
         None => match (output.quiet, output.verbose) {
             // Even `--quiet` shows the key prefix warning, because it means that a lock can have two holders. The
             // warnings about the command's processes mean that the command may keep the lock, or outlive it.
-            (true, _) => "error,quorlock::prefix=warn,quorlock::process=warn".to_owned(),
+            // A misconfigured node would otherwise keep a job waiting in silence for hours.
+            (true, _) => {
+                "error,quorlock::prefix=warn,quorlock::process=warn,quorlock::misconfigured=warn".to_owned()
+            }
             (false, 0 | 1) if settings_shown => {
                 format!("warn,{OUTAGES},{EVICTION},quorlock::redis::settings=error")
             }

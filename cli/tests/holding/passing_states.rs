@@ -1,5 +1,7 @@
 //! Jobs that start while their servers are still being set up, and jobs whose settings are wrong.
 
+use std::time::Duration;
+
 use common::cluster::Cluster;
 use common::{master_with_replica, tell};
 use quorlock::testbed::{SERVICE_NAME, Testbed};
@@ -58,6 +60,26 @@ async fn a_job_names_an_unknown_group_once_while_it_waits() {
         code == Some(0) && !stderr.contains("no master called"),
         "{stderr}"
     );
+}
+
+/// `tests/simulated/cold/passing_states.rs` checks when the warning comes.
+#[tokio::test]
+async fn a_quiet_job_names_an_unknown_group_that_lasts_and_keeps_waiting() {
+    let testbed = Testbed::builder().nodes(1).sentinels(1).start().await.unwrap();
+    let urls = [testbed.urls()[0].replace(&format!("={SERVICE_NAME}"), "=late")];
+    let line = "run -q --no-restart-guard --wait 1h job -- true";
+    let mut job = Running::start(with(&urls, &Vec::from_iter(line.split(' '))));
+    // The tests' patience alone would end before the warning is due.
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    let warning = job.said().await;
+    assert!(
+        warning.contains("after a minute") && warning.contains("no master called \"late\""),
+        "{warning}"
+    );
+    let port = testbed.nodes()[0].addr().port().to_string();
+    let monitor = ["SENTINEL", "MONITOR", "late", "127.0.0.1", &port, "1"];
+    tell(&testbed.sentinels()[0], &monitor).await;
+    assert_eq!(job.end().await, (Some(0), String::new()));
 }
 
 /// The tests' patience is far shorter than the hour that these jobs may wait.

@@ -279,6 +279,7 @@ impl RedlockBuilder {
             },
             has_warned_of_own_window: Arc::default(),
             has_warned_of_passing_state: Arc::default(),
+            has_warned_of_lasting_state: Arc::default(),
             client: self.client(),
         };
         Ok((books, settings))

@@ -21,6 +21,8 @@ use crate::sys::log;
 use crate::sys::runtime::Runtime;
 
 const LOG_TARGET: &str = module_path!();
+/// A target of its own lets the tool show this warning under `--quiet`.
+const MISCONFIGURED_TARGET: &str = "quorlock::misconfigured";
 
 /// Waits until a quorum of `nodes` is up, and no node is known to be misconfigured. The timeouts count from `started`.
 pub(super) async fn wait_for_quorum(
@@ -39,6 +41,7 @@ pub(super) async fn wait_for_quorum(
         deadline: started + settings.timeout,
         grace_deadline: None,
         passing_deadline: None,
+        suspect_from: None,
     };
     // `connect` does not wait for the restart guard, hence zero. `Some` still makes it wait for the short check, on the first use
     // of a node list, that no other client uses these servers with a different list.
@@ -54,7 +57,7 @@ pub(super) async fn wait_for_quorum(
             Some(outcome) => return outcome,
             None => {}
         }
-        let limit = wait.next_deadline().saturating_duration_since(Instant::now());
+        let limit = wait.next_check().saturating_duration_since(Instant::now());
         let due = Instant::now() + limit;
         health::outdated(runtime, vec![health], limit).await;
         if due.elapsed() > MAX_TIMER_DELAY && !was_frozen {
@@ -88,6 +91,8 @@ struct QuorumWait<'a> {
     grace_deadline: Option<Instant>,
     /// Once passing states have been the only obstacle: until when their end is awaited.
     passing_deadline: Option<Instant>,
+    /// From when those states are more likely a mistake than a failover, and get a second warning.
+    suspect_from: Option<Instant>,
 }
 
 impl QuorumWait<'_> {
@@ -169,8 +174,12 @@ impl QuorumWait<'_> {
         } else {
             self.started + within
         });
+        let suspect_from = *self.suspect_from.get_or_insert(now + PASSING_STATE_TIMEOUT);
         if now < limit {
             self.warn_of_passing_states(health, limit - now);
+            if now >= suspect_from {
+                self.warn_of_lasting_states(health);
+            }
         }
         // Even a single attempt tries again, because a load balancer may lead to another sentinel next time.
         if health.nodes.iter().any(is_unknown_to_sentinels) {
@@ -200,6 +209,23 @@ impl QuorumWait<'_> {
         );
     }
 
+    /// Names all causes again, because a quiet job has not shown the earlier warnings, and may wait for hours.
+    fn warn_of_lasting_states(&self, health: &Health) {
+        if self.settings.has_warned_of_lasting_state.swap(true, Relaxed) {
+            return;
+        }
+        let causes = once_each(
+            health
+                .nodes
+                .iter()
+                .filter_map(|node| Some((&*node.name, unfit(node)?))),
+        );
+        log::warn!(
+            target: MISCONFIGURED_TARGET,
+            "still waiting after a minute, so the configuration may be wrong: {causes}"
+        );
+    }
+
     fn votes(&self, health: &Health) -> Votes {
         if self.started.elapsed() < self.settings.timeout {
             return votes(health, |_| Fault::not_connected_yet());
@@ -211,6 +237,13 @@ impl QuorumWait<'_> {
     fn next_deadline(&self) -> Instant {
         self.grace_deadline
             .map_or(self.deadline, |grace| grace.min(self.deadline))
+    }
+
+    /// Returns when to check again, even if no node changes.
+    fn next_check(&self) -> Instant {
+        let deadline = self.next_deadline();
+        let warning = self.suspect_from.filter(|from| *from > Instant::now());
+        warning.map_or(deadline, |warning| warning.min(deadline))
     }
 
     /// Returns how long slow nodes are awaited after a quorum is ready. Zero for a short grace period, because the first

@@ -32,5 +32,7 @@ pub(crate) struct Settings {
     pub(crate) has_warned_of_own_window: Arc<AtomicBool>,
     /// The same for the warning that `connect` waits for a passing state.
     pub(crate) has_warned_of_passing_state: Arc<AtomicBool>,
+    /// The same for the warning that such a state has lasted for a minute.
+    pub(crate) has_warned_of_lasting_state: Arc<AtomicBool>,
     pub(crate) client: LocalClient,
 }

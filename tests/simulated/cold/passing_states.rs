@@ -23,6 +23,8 @@ const MINUTE: u64 = 60_000;
 /// The time that a client may need to notice a change, and to connect.
 const DELAY: u64 = 1_500;
 const MASTER: usize = 0;
+/// The log target of the warning that a state has lasted for a minute.
+const LASTING: &str = "quorlock::misconfigured";
 
 #[derive(Clone, Copy)]
 enum PassingState {
@@ -149,6 +151,64 @@ fn run(seed: u64, ledger: SharedLedger) {
         (_, connected) => panic!("{connected:?}"),
     }
     assert_eq!(log.lines("WARN", "a failover or a setup is under way"), 1);
+    // A caller without a limit gets the error instead.
+    if due < outage + MINUTE - DELAY || within == Duration::MAX {
+        assert_eq!(log.lines("WARN", LASTING), 0);
+    } else if due > outage + MINUTE + DELAY {
+        assert_eq!(log.lines("WARN", LASTING), 1);
+    }
+}
+
+#[test]
+fn a_state_that_lasts_for_a_minute_is_named_once_and_the_wait_goes_on() {
+    for (state, connect_timeout) in [
+        (PassingState::Replica, CONNECT_TIMEOUT),
+        (PassingState::Replica, 10 * MINUTE),
+        (PassingState::UnknownGroup, CONNECT_TIMEOUT),
+        (PassingState::UncreatedCluster { partitions: 2 }, CONNECT_TIMEOUT),
+    ] {
+        let (log, _guard) = Log::start();
+        let mut world = state.world(Rng::with_seed(0), Rc::default());
+        let outcome = start_connecting(&mut world, &[], move |builder| {
+            let builder = builder.urls([state.url()]).connect_timeout(ms(connect_timeout));
+            builder.connect_within(ms(60 * MINUTE))
+        });
+        let warnings = || {
+            let text = log.text();
+            Vec::from_iter(
+                text.lines()
+                    .filter(|line| line.contains(LASTING))
+                    .map(str::to_owned),
+            )
+        };
+        world.pass(MINUTE - DELAY);
+        assert_eq!(warnings(), [""; 0]);
+        world.pass(2 * DELAY);
+        let named = warnings();
+        assert!(
+            matches!(&named[..], [line] if line.contains(state.words())),
+            "{named:?}"
+        );
+        world.pass(2 * MINUTE);
+        state.set(&mut world, false);
+        finish(&mut world, &outcome).0.unwrap();
+        assert_eq!(warnings(), named);
+    }
+}
+
+#[test]
+fn an_outage_after_a_passing_state_is_not_called_a_misconfiguration() {
+    let (log, _guard) = Log::start();
+    let mut world = PassingState::Replica.world(Rng::with_seed(0), Rc::default());
+    let outcome = start_connecting(&mut world, &[MASTER], |builder| {
+        builder.connect_within(ms(60 * MINUTE))
+    });
+    world.pass(CONNECT_TIMEOUT);
+    world.nodes[MASTER].down_until = 3 * MINUTE;
+    PassingState::Replica.set(&mut world, false);
+    let (connected, at) = finish(&mut world, &outcome);
+    assert!(connected.is_ok() && at >= 3 * MINUTE, "{connected:?} at {at}");
+    assert_eq!(log.lines("WARN", LASTING), 0);
 }
 
 #[test]

@@ -26,6 +26,7 @@ async fn resent_acquire_changes_the_generation() {
     let settings = Settings {
         has_warned_of_own_window: Default::default(),
         has_warned_of_passing_state: Default::default(),
+        has_warned_of_lasting_state: Default::default(),
         prefix: "quorlock:".into(),
         timeout: TEST_TIMEOUT,
         connect_within: Duration::ZERO,
