@@ -22,13 +22,51 @@ use crate::sys::join::join_all;
 /// If a balancer chooses one of two servers at random, one comparison in 30,000 sees only one of them.
 const CONNECTIONS: usize = 16;
 
-/// Compares the servers behind several connections, which are spread over the `addresses` of the node's host name. Returns the fault if
-/// they differ. A connection that fails, or outlasts `limit`, is left out.
+/// Whether each server is a master, by its run ID.
+type Servers = HashMap<String, bool>;
+
+/// Returns the fault if the `addresses` of the node's host name lead to different servers. A name that lists
+/// one master and replicas, each at addresses of its own, is no fault, because clients choose the master (R7).
 pub(crate) async fn several_servers(
     route: &Route,
     addresses: &[SocketAddr],
     limit: Duration,
 ) -> Option<Unfit> {
+    let servers = find_servers(route, addresses, limit).await;
+    let masters = servers.values().filter(|is_master| **is_master).count();
+    if servers.len() <= 1 || masters == 1 && have_own_addresses(&servers, route, addresses, limit).await {
+        return None;
+    }
+    Some(Unfit::SeveralServers {
+        masters,
+        replicas: servers.len() - masters,
+    })
+}
+
+/// Returns whether each of the `addresses` answers and leads to one server, and those are the `servers`.
+///
+/// Each address gets a comparison of its own, because its share of the name's connections is too small to
+/// reveal a balancer.
+async fn have_own_addresses(
+    servers: &Servers,
+    route: &Route,
+    addresses: &[SocketAddr],
+    limit: Duration,
+) -> bool {
+    let mut found = Servers::new();
+    for address in addresses {
+        let behind = find_servers(route, &[*address], limit).await;
+        if behind.len() != 1 {
+            return false;
+        }
+        found.extend(behind);
+    }
+    found == *servers
+}
+
+/// Returns the servers behind several connections, which are spread over the `addresses`. A connection that
+/// fails, or outlasts `limit`, is left out.
+async fn find_servers(route: &Route, addresses: &[SocketAddr], limit: Duration) -> Servers {
     let open = |number| {
         let peer = addresses.iter().cycle().nth(number).copied();
         timeout(limit, route.dial_at(peer, CLIENT_NAME))
@@ -53,20 +91,10 @@ pub(crate) async fn several_servers(
     );
     let infos = read_infos(&mut connections, limit).await;
     // A sentinel has no role, and is left out.
-    let is_master_by_run_id: HashMap<&str, bool> = infos
+    infos
         .iter()
-        .filter_map(|info| Some((info.text("run_id")?, info.text("role")? == "master")))
-        .collect();
-
-    let servers = is_master_by_run_id.len();
-    let masters = is_master_by_run_id
-        .values()
-        .filter(|is_master| **is_master)
-        .count();
-    (servers > 1).then_some(Unfit::SeveralServers {
-        masters,
-        replicas: servers - masters,
-    })
+        .filter_map(|info| Some((info.text("run_id")?.to_owned(), info.text("role")? == "master")))
+        .collect()
 }
 
 /// Returns the `INFO` of each connection that answers within `limit`.
