@@ -145,11 +145,14 @@ pub(crate) fn tls_cause(error: &io::Error) -> Option<&rustls::Error> {
 fn explain_tls(error: &io::Error) -> Option<String> {
     use rustls::CertificateError;
 
+    const UNKNOWN_AUTHORITY: &str = "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)";
+
     Some(match tls_cause(error)? {
         rustls::Error::InvalidCertificate(invalid) => match invalid {
             _ if let Some(explanation) = super::algorithms::explain_signature(invalid) => explanation,
-            _ if has_unknown_issuer(invalid) => {
-                "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
+            _ if has_unknown_issuer(invalid) => UNKNOWN_AUTHORITY.into(),
+            CertificateError::Other(other) if other.0.is::<super::verifier::OutdatedStore>() => {
+                format!("{UNKNOWN_AUTHORITY}; if the system's store has it now, restart this process, because only a restart reads the store again")
             }
             CertificateError::Other(other) if other.0.is::<super::verifier::NoAuthority>() => other.0.to_string(),
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {

@@ -3,6 +3,8 @@
 use std::env;
 use std::ffi::OsString;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -31,6 +33,34 @@ pub(super) struct Verifier {
     /// Accepted beside the connection's name. Sentinels and clusters usually announce IP addresses, while their certificates have the
     /// name in the URL.
     pub(super) other_names: Vec<ServerName<'static>>,
+    /// Whether the system's store has vouched for any of this client's servers. `None` for other authorities.
+    pub(super) has_store_worked: Option<Arc<AtomicBool>>,
+}
+
+/// The error for an unknown authority after the system's store has worked. The servers may have changed to an
+/// authority that the store gained after the client had loaded it (T19).
+#[derive(Debug, thiserror::Error)]
+#[error("the system's store, as it was loaded, lacks the certificate's authority")]
+pub(super) struct OutdatedStore;
+
+impl Verifier {
+    /// Records a success of the system's store, and blames the store for an unknown authority after that.
+    fn track_store<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
+        use CertificateError::{BadSignature, UnknownIssuer};
+
+        let Some(has_worked) = &self.has_store_worked else {
+            return outcome;
+        };
+        match &outcome {
+            Ok(_) => has_worked.store(true, Relaxed),
+            // The signature is bad if a new authority has the name of the old one.
+            Err(Error::InvalidCertificate(UnknownIssuer | BadSignature)) if has_worked.load(Relaxed) => {
+                return Err(CertificateError::Other(OtherError(Arc::new(OutdatedStore))).into());
+            }
+            Err(_) => {}
+        }
+        outcome
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -61,7 +91,7 @@ impl ServerCertVerifier for Verifier {
                 _ => Ok(ServerCertVerified::assertion()),
             };
         }
-        match verify(intermediates, name) {
+        self.track_store(match verify(intermediates, name) {
             Err(error @ Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
                 let mut others = self.other_names.iter();
                 others
@@ -69,7 +99,7 @@ impl ServerCertVerifier for Verifier {
                     .ok_or(error)
             }
             outcome => outcome,
-        }
+        })
     }
 
     fn verify_tls12_signature(

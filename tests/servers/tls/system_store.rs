@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use common::{PATIENCE, eventually, tell};
+use quorlock::node::NodeState;
 use quorlock::{ConnectError, NodeConfig, Redlock, TlsOptions};
 use tokio::time::timeout;
 
@@ -123,4 +124,50 @@ async fn new_connections_and_the_second_client_do_not_load_the_store_again() {
         thread::sleep(Duration::from_millis(10));
     }
     lease.check().unwrap();
+}
+
+#[tokio::test]
+async fn only_a_client_that_has_connected_is_told_to_restart_for_a_new_authority() {
+    const ADVICE: &str = "only a restart reads the store again";
+    let Some(store) = own_store() else { return };
+    let encrypted = Encrypted::start(false).await;
+    fs::write(&store, encrypted.authority.pem()).unwrap();
+    let of_system = nodes(&encrypted, None);
+    let own = TlsOptions::new().ca_pem(encrypted.authority.pem());
+    let running = [
+        (connect(&of_system).await.unwrap(), true),
+        (connect(&nodes(&encrypted, Some(&own))).await.unwrap(), false),
+    ];
+
+    let next = Authority::new();
+    let (certificate, key) = next.issue("127.0.0.1");
+    let file = encrypted.testbed.folder().join("next.pem");
+    fs::write(&file, certificate + &key).unwrap();
+    let file = file.to_str().unwrap();
+    for node in encrypted.testbed.nodes() {
+        tell(
+            node,
+            &["CONFIG", "SET", "tls-key-file", file, "tls-cert-file", file],
+        )
+        .await;
+        tell(node, &["CLIENT", "KILL", "TYPE", "normal"]).await;
+    }
+    let error = connect(&of_system).await.unwrap_err().to_string();
+    assert!(
+        error.contains("unknown authority") && !error.contains(ADVICE),
+        "{error}"
+    );
+
+    fs::write(&store, encrypted.authority.pem() + &next.pem()).unwrap();
+    for (redlock, trusts_system) in running {
+        eventually("the client names the authority", async || {
+            let NodeState::Down(fault) = &redlock.nodes()[0].state else {
+                return false;
+            };
+            let fault = fault.to_string();
+            fault.contains("unknown authority") && fault.contains(ADVICE) == trusts_system
+        })
+        .await;
+    }
+    works(&connect(&of_system).await.unwrap()).await;
 }
