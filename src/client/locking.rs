@@ -29,6 +29,9 @@ impl Redlock {
     /// warning. So a limit can change during a rolling update. While a name is held as a semaphore, a lock on it fails with
     /// [`OtherKind`](crate::AcquireError::OtherKind), and the reverse.
     ///
+    /// The oldest calls go first, so a single request waits behind a batch that any client has queued earlier.
+    /// Give urgent requests a [`head_start`](LockRequest::head_start).
+    ///
     /// Take one permit at a time: tasks that each hold a permit and wait for a second one can deadlock.
     ///
     /// Each permit has one holder, under the same [assumptions](crate::docs::guarantees#the-assumptions) as a lock. Tokens rise
