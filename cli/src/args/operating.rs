@@ -41,8 +41,8 @@ pub(crate) struct Doctor {
     #[command(flatten)]
     pub(crate) times: LockTimes,
     /// Exit with 1 for any finding except a missing +bitfield, cluster_links_unlimited, counter_ahead,
-    /// long_ttl, many_foreign_keys, marks_missing and window_only_stored: also for warnings, and for what could
-    /// not be checked
+    /// eviction_hidden, long_ttl, many_foreign_keys, marks_missing and window_only_stored: also for warnings,
+    /// and for what could not be checked
     #[arg(long)]
     pub(crate) strict: bool,
 }
