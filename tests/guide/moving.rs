@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use quorlock::mock::Mock;
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{Redlock, ReleaseOutcome, RunError};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::faults::{OUTAGE, assert_recovers, crash_holder_of, outage};
@@ -157,6 +158,82 @@ async fn a_ported_holder_blocks_its_lock_for_the_ttl_unless_it_is_dropped() {
             time_to_lock(&rival, "crashed", ttl).await.as_secs(),
             ttl.as_secs()
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kept_lock_is_freed_by_unlock_and_otherwise_stays_for_its_ttl() {
+    const T: Duration = Duration::from_mins(10);
+    // The forms of step 1 and of "A TTL of minutes". The outage ends the lease of the second form.
+    for (is_step_1, has_outage) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mock = Mock::new();
+        let redlock = port::client(mock.builder(), if is_step_1 { T } else { TTL }, false);
+        let lock = async |name| {
+            let request = redlock.lock(name).ttl(T);
+            let request = if is_step_1 {
+                request.watchdog(false)
+            } else {
+                request.max_hold(T)
+            };
+            KeptLock(Some(request.await.unwrap()))
+        };
+        lock("unlocked").await.unlock().await;
+        sleep(SECOND).await;
+        assert!(!mock.is_held("unlocked"));
+
+        let (dropped, began) = (lock("dropped").await, Instant::now());
+        if has_outage {
+            outage(&mock).await;
+        }
+        drop(dropped);
+        redlock.drain(MINUTE).await.unwrap();
+        sleep(T - SECOND - began.elapsed()).await;
+        assert!(mock.is_held("dropped"), "{is_step_1}, {has_outage}");
+        sleep(2 * SECOND).await;
+        assert!(!mock.is_held("dropped"), "{is_step_1}, {has_outage}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_leases_own_thread_keeps_the_lock_when_main_returns() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = construct(&testbed.urls()[0], 10 * MINUTE);
+    common::all_up(&redlock).await;
+    for (name, is_leases_thread) in [("tokio", false), ("lease", true)] {
+        let lease = redlock.lock(name).ttl(10 * MINUTE).watchdog(false).await.unwrap();
+        let (begin, has_begun) = oneshot::channel();
+        let (end_work, work_ends) = std::sync::mpsc::channel::<()>();
+        let work = move || {
+            begin.send(()).unwrap();
+            let _ = work_ends.recv();
+        };
+        let (task_is_alive, task_is_dropped) = oneshot::channel::<()>();
+        let task = async move {
+            // Locals are dropped in reverse order, so the lease goes first.
+            let _task_is_alive = task_is_alive;
+            let lease = lease;
+            if is_leases_thread {
+                lease.spawn_blocking(|_| work()).await.unwrap();
+            } else {
+                tokio::task::spawn_blocking(work).await.unwrap();
+            }
+        };
+        // The runtime drops the task, and then waits for the work's thread.
+        let main = std::thread::spawn(|| {
+            let runtime = tokio::runtime::Runtime::new().unwrap();
+            runtime.spawn(task);
+            runtime.block_on(has_begun).unwrap();
+        });
+        task_is_dropped.await.unwrap_err();
+        let is_free = async || redlock.inspect(name).await.unwrap().keys() == 0;
+        if is_leases_thread {
+            assert!(!is_free().await);
+        } else {
+            common::eventually("the lock is released beside the work", &is_free).await;
+        }
+        drop(end_work);
+        main.join().unwrap();
+        common::eventually("the lock is released after the work", &is_free).await;
     }
 }
 

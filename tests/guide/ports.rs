@@ -114,6 +114,43 @@ async fn an_outage_ends_a_lease_of_minutes_whose_keys_stay_until_it_is_dropped()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_loop_that_extends_a_lock_of_minutes_needs_the_long_window() {
+    const T: Duration = TTL_OF_MINUTES;
+    for has_long_window in [false, true] {
+        let mock = Mock::new();
+        let lease = if has_long_window {
+            let redlock = client(&mock, T).await;
+            form!(redlock.lock("job") => ttl(T).watchdog(false))
+                .await
+                .unwrap()
+        } else {
+            lock_for_minutes(&mock).await
+        };
+        for _round in 0..11 {
+            sleep(T / 10).await;
+            let _ = lease.extend().await;
+        }
+        let rival = mock.connect().await.unwrap().lock("job").try_acquire().await;
+        assert_eq!(rival.is_err_and(|error| error.is_held()), has_long_window);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_left_to_expire_for_minutes_needs_the_long_window() {
+    const T: Duration = TTL_OF_MINUTES;
+    let mock = Mock::new();
+    let request = mock.connect().await.unwrap().lock("job").ttl(T).max_hold(T);
+    let error = request.min_hold(T).try_acquire().await.unwrap_err();
+    assert!(error.to_string().contains("guard window"), "{error}");
+
+    let redlock = client(&mock, T).await;
+    let attempt = form!(redlock.lock("job") => ttl(T).watchdog(false).min_hold(T).try_acquire());
+    drop(attempt.await.unwrap());
+    sleep(T - SECOND).await;
+    assert!(mock.is_held("job"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_token_refresh_is_stored_but_overlaps_the_next_holder() {
     const T: Duration = Duration::from_secs(15);
     let (redlock, is_stored) = (Mock::new().connect().await.unwrap(), Cell::new(false));
