@@ -61,8 +61,9 @@ pub(crate) struct Locks {
     /// Sum up by holder
     #[arg(long)]
     pub(crate) holders: bool,
-    /// List only what needs attention: keys without an expiry, keys on too few nodes, data that is not a lock, counters of fencing tokens
-    /// without an expiry
+    /// List only what needs attention: locks that outlast the guard window and whose holder may be dead, keys
+    /// without an expiry, keys on too few nodes, data that is not a lock, counters of fencing tokens without
+    /// an expiry
     #[arg(long, conflicts_with = "holders")]
     pub(crate) leaked: bool,
     /// With --leaked: counters without an expiry are meant to be there (--counter-retention forever)

@@ -14,9 +14,13 @@ use serde_json::json;
 use crate::args::Break;
 use crate::connect::{late_nodes, nodes};
 use crate::exit::{self, Failure};
+use crate::output::event::{Event, EventLevel};
+use crate::output::format::short;
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, question, scanning};
-use crate::survey::breaking::{MAY_LACK_KEYS, Outcome, STOP_ACK_TIMEOUT, sole_owner, stop_and_break};
+use crate::survey::breaking::{
+    MAY_LACK_KEYS, Outcome, STOP_ACK_TIMEOUT, have_all_replied, sole_owner, stop_and_break,
+};
 use crate::survey::lock_text::text;
 use crate::survey::marks;
 
@@ -41,7 +45,17 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
     } else {
         Some(arguments.patience.unwrap_or(STOP_ACK_TIMEOUT))
     };
-    let (outcome, votes) = stop_and_break(&redlock, resource, owner, patience)
+    let on_waiting = |limit| {
+        report.event(&Event::Log {
+            weight: EventLevel::Notice,
+            text: &format!(
+                "the holder was asked to stop, and has answered: waiting up to {} for its release. If its \
+                 work hangs, use --now, but the next holder may then overlap with that work",
+                short(limit)
+            ),
+        });
+    };
+    let (outcome, votes) = stop_and_break(&redlock, resource, owner, patience, &on_waiting)
         .await
         .map_err(Failure::usage)?;
     let summary = outcome.words(&votes) + &other_holders;
@@ -65,6 +79,9 @@ async fn break_counter(redlock: &Redlock, resource: &str, report: &Report) -> Re
 }
 
 /// Deletes a completion mark, so that the job can run again.
+///
+/// The mark must be deleted on every node, not only on a quorum: the lock's next holder would copy a
+/// remaining mark back to the other nodes.
 async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Report) -> Result<u8, Failure> {
     let mut votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
     // The name is tried first, because listing the marks needs the permission to scan.
@@ -107,12 +124,6 @@ async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Repo
     } else {
         code
     })
-}
-
-/// A completion mark must be deleted on every node, not only on a quorum: the lock's next holder would copy a remaining mark back to
-/// the other nodes.
-fn have_all_replied(votes: &Votes) -> bool {
-    votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))))
 }
 
 /// Prints the outcome and each node's reply, and returns the exit code. `missing` is the text for a node that had

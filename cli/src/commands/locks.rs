@@ -7,7 +7,7 @@ use std::io::{IsTerminal, stdout};
 use std::sync::Arc;
 
 use quorlock::cli::{InspectionExt, ScanProgress};
-use quorlock::{ClientId, Holder, Inspection, Leak, LockStatus};
+use quorlock::{ClientId, Holder, Inspection, LockStatus};
 use serde_json::{Value, json};
 
 use crate::args::Locks;
@@ -17,6 +17,7 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, scanning};
+use crate::survey::dead_holders::{self, DeadHolders};
 use crate::survey::lock_text::{leak_name, line, warn_of_outsiders};
 
 /// The label for holders that cannot be identified, because their owner tokens contain no client ID.
@@ -32,6 +33,8 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
     let mut holders = HolderCounts::default();
     let mut uncertain = UncertainLocks::default();
     let mut is_any_uncertain = false;
+    let mut dead_holders = DeadHolders::new(&redlock, arguments.inspected.guard_window);
+    let mut may_any_be_dead = false;
     let mut found = 0_u64;
     let progress = ScanProgress::default();
     while let Some(lock) = scanning::show_part(report, &progress, locks.next()).await {
@@ -43,6 +46,11 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
         }
         if arguments.leaked {
             let leaks = lock.leaks(!arguments.endless_counters);
+            let mut leaks = Vec::from_iter(leaks.iter().map(|leak| (leak_name(leak), leak.to_string())));
+            if let Some(finding) = dead_holders.finding(&lock).await {
+                leaks.push((dead_holders::LEAK_NAME, finding));
+                may_any_be_dead = true;
+            }
             if leaks.is_empty() {
                 continue;
             }
@@ -68,6 +76,12 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
                 || holder_line(holder, count),
             )?;
         }
+    }
+    if may_any_be_dead {
+        report.event(&Event::Log {
+            weight: EventLevel::Notice,
+            text: &dead_holders.advice(),
+        });
     }
     uncertain.warn(arguments.leaked, report);
     if is_any_uncertain {
@@ -116,15 +130,16 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
     Ok(exit::OK)
 }
 
-fn leak_line(lock: &Inspection, leaks: &[Leak]) -> String {
-    let leaks: Vec<String> = leaks.iter().map(Leak::to_string).collect();
+/// `leaks` has each leak's name in JSON, and its description.
+fn leak_line(lock: &Inspection, leaks: &[(&str, String)]) -> String {
+    let leaks = Vec::from_iter(leaks.iter().map(|(_, description)| description.as_str()));
     let line = format!("{}: {}; {}", lock.resource, leaks.join("; "), holder::line(lock));
     escape_control_characters(&line) + "\n"
 }
 
-fn leak_document(lock: &Inspection, leaks: &[Leak]) -> Value {
+fn leak_document(lock: &Inspection, leaks: &[(&str, String)]) -> Value {
     let mut document = holder::lock_document(lock);
-    document["leaks"] = leaks.iter().map(leak_name).collect();
+    document["leaks"] = leaks.iter().map(|(name, _)| *name).collect();
     document
 }
 

@@ -13,6 +13,7 @@ use crate::exit::{self, Failure};
 use crate::output::format::{hours_or_days, utc};
 use crate::output::report::Report;
 use crate::output::{holder, out, scanning};
+use crate::survey::dead_holders::DeadHolders;
 use crate::survey::jobs::Job;
 use crate::survey::lock_text::{require_known_format, text_below, warn_of_outsiders};
 use crate::survey::periods::{self, CurrentPeriod};
@@ -32,9 +33,15 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     );
     let mut lock = lock.map_err(Failure::usage)?;
     let job = job.map_err(Failure::usage)?.map(Job);
+    let mut remarks = Vec::new();
     if report.is_json() {
         let limit = LOOKUPS_TIMEOUT.max(arguments.inspected.existing.nodes.connect_timeout);
         identify_all(&redlock, &mut lock.waiters, limit).await;
+    } else {
+        let mut dead_holders = DeadHolders::new(&redlock, arguments.inspected.guard_window);
+        if let Some(finding) = dead_holders.finding(&lock).await {
+            remarks = vec![finding, dead_holders.advice()];
+        }
     }
     let current_periods = current_periods?;
     nodes::warn_of_lost_keys(&redlock, &nodes::forgetful(&redlock), report);
@@ -44,7 +51,7 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     let mut document = holder::lock_document(&lock);
     document["periods"] = periods::document(&current_periods);
     document["job"] = job.as_ref().map(Job::document).into();
-    let mut text = text(&lock, job.as_ref(), &current_periods);
+    let mut text = text(&lock, job.as_ref(), &current_periods, &remarks);
     let mut node_marks = Vec::new();
     if arguments.marks {
         node_marks = scanning::show(report, redlock.marks(&arguments.resource))
@@ -63,7 +70,13 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
 }
 
 /// Returns the lock as text. If a scheduled job uses the lock, the first line is about that job.
-fn text(lock: &Inspection, job: Option<&Job>, current_periods: &[CurrentPeriod]) -> String {
+/// `remarks` are lines to print below the lock's own.
+fn text(
+    lock: &Inspection,
+    job: Option<&Job>,
+    current_periods: &[CurrentPeriod],
+    remarks: &[String],
+) -> String {
     let recurrence = job.and_then(|job| job.0.recurrence.as_ref());
     let mut parts = Vec::from_iter(job.map(job_text::line));
     if lock.status == LockStatus::Held && job.is_some_and(|job| !job.is_done() && !job.0.is_running) {
@@ -71,7 +84,7 @@ fn text(lock: &Inspection, job: Option<&Job>, current_periods: &[CurrentPeriod])
     }
     parts.extend(other_marks(lock, recurrence, current_periods));
     if parts.is_empty() {
-        return text_below(lock, &holder::brief_line(lock, false), &[]);
+        return text_below(lock, &holder::brief_line(lock, false), remarks);
     }
     let mut schedule = recurrence.map(|recurrence| format!("schedule: {}", job_text::schedule(recurrence)));
     if let Some(pause) = job.and_then(|job| job.0.record.as_ref()?.overdue_after) {
@@ -80,6 +93,7 @@ fn text(lock: &Inspection, job: Option<&Job>, current_periods: &[CurrentPeriod])
     }
     let mut lines = Vec::from_iter(schedule);
     lines.push(format!("lock: {}", holder::brief_line(lock, true)));
+    lines.extend_from_slice(remarks);
     text_below(lock, &parts.join("; "), &lines)
 }
 

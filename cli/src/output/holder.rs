@@ -83,8 +83,14 @@ fn state_words(lock: &Inspection) -> String {
         (LockStatus::Held, Some(holder)) => format!("held by {}", words(holder)),
         (LockStatus::Held, None) if has_wrong_type(lock) => "not usable: data that is not a lock".to_owned(),
         (LockStatus::Held, None) => "held by an unknown client (another library)".to_owned(),
-        (_, Some(holder)) => format!("{}; keys of {}", status_words(lock), words(holder)),
-        (_, None) => status_words(lock),
+        _ => {
+            let clients = Vec::from_iter(lock.holder.iter().chain(lock.other_clients()).map(words));
+            if clients.is_empty() {
+                status_words(lock)
+            } else {
+                format!("{}; keys of {}", status_words(lock), clients.join(", and of "))
+            }
+        }
     };
     if lock.keys() > 0 {
         let end = match time_until_expiry(lock) {

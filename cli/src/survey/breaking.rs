@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use quorlock::cli::InspectionExt;
+use quorlock::cli::{InspectionExt, RedlockExt};
 use quorlock::node::{OwnerToken, Reply};
-use quorlock::{ConfigError, Inspection, Redlock, Votes};
+use quorlock::{ConfigError, Inspection, LockStatus, Redlock, Votes};
 
+use super::dead_holders::known_window;
+use crate::connect::locking::LIBRARY_DEFAULT_GUARD_WINDOW;
 use crate::connect::nodes::forgetful;
 use crate::exit;
 
@@ -29,25 +31,44 @@ pub(crate) fn sole_owner(lock: &Inspection) -> Option<OwnerToken> {
 }
 
 /// Asks the holder to stop and release the lock, then deletes any keys that remain. The holder has
-/// `ack_timeout` to acknowledge the request. With `None`, the keys are deleted without asking.
+/// `ack_timeout` to acknowledge the request. With `None`, the keys are deleted without asking. `on_waiting`
+/// is told for how long at most a holder that has acknowledged is awaited.
 pub(crate) async fn stop_and_break(
     redlock: &Redlock,
     resource: &str,
     owner: OwnerToken,
     ack_timeout: Option<Duration>,
+    on_waiting: &(dyn Fn(Duration) + Sync),
 ) -> Result<(Outcome, Votes), ConfigError> {
     // The read would cost a timeout beside a hung node, so it is made only if a node may have lost keys.
-    let is_undecided =
-        !forgetful(redlock).is_empty() && redlock.inspect(resource).await?.is_undecided_about(owner);
+    let (mut is_undecided, mut has_long_keys) = (false, false);
+    if !forgetful(redlock).is_empty() {
+        let lock = redlock.inspect(resource).await?;
+        let window = known_window(redlock, None).unwrap_or(LIBRARY_DEFAULT_GUARD_WINDOW);
+        is_undecided = lock.is_undecided_about(owner);
+        has_long_keys = lock.owners_outlasting(window).contains(&owner);
+    }
     let has_ended = match ack_timeout {
-        Some(ack_timeout) => redlock.ask_to_stop(resource, owner, ack_timeout).await?,
+        Some(limit) => {
+            redlock
+                .ask_to_stop_and_report(resource, owner, limit, on_waiting)
+                .await?
+        }
         None => false,
     };
     let votes = redlock.break_lock(resource, owner).await?;
+    let is_deleted_everywhere = votes.yes() > 0 && have_all_replied(&votes);
     let outcome = match Outcome::of(&votes) {
         Outcome::Unclear => Outcome::Unclear,
         _ if has_ended => Outcome::Ended,
+        // A restart is what leaves long keys on a minority, so their removal must work during its guard (H5).
+        Outcome::Broken if has_long_keys && is_deleted_everywhere => Outcome::Broken,
         Outcome::Broken | Outcome::Nothing if is_undecided => Outcome::KeysMayBeLost,
+        // The replies do not say whether the other keys belong to one holder, or only split the vote.
+        Outcome::OtherOwner if is_deleted_everywhere => match redlock.inspect(resource).await?.status {
+            LockStatus::Held => Outcome::OtherOwner,
+            _ => Outcome::Broken,
+        },
         outcome => outcome,
     };
     Ok((outcome, votes))
@@ -56,7 +77,8 @@ pub(crate) async fn stop_and_break(
 /// The outcome of breaking a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The key is gone from a quorum of nodes, and at least one node deleted it.
+    /// At least one node deleted the key. A quorum of nodes is now free, or no node has this owner's key and
+    /// nobody else holds the lock.
     Broken,
     /// The lock ended after the holder was asked to stop. The work may go on: the lease may have expired, and `hold` releases at its
     /// deadline whatever its program does.
@@ -109,7 +131,7 @@ impl Outcome {
                 "there was nothing to break: no node that answered has this owner's key".to_owned()
             }
             // The holder may have keys on those nodes, and repairs the others if it cannot learn of the deletion (H5).
-            Outcome::Broken if count_replies(votes, |_| true) < nodes => format!(
+            Outcome::Broken if !have_all_replied(votes) => format!(
                 "broken: deleted on {deleted} of {nodes} nodes, but not every node has answered, so a running holder may restore its \
                  keys: check again with `quorlock show`, and {CHECK_JOB}"
             ),
@@ -159,6 +181,11 @@ impl Outcome {
             Outcome::Unclear | Outcome::KeysMayBeLost => exit::NO_QUORUM,
         }
     }
+}
+
+/// Returns whether every node has executed the deletion, whatever it found.
+pub(crate) fn have_all_replied(votes: &Votes) -> bool {
+    votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))))
 }
 
 fn count_replies(votes: &Votes, is_counted: fn(&Reply) -> bool) -> usize {

@@ -7,6 +7,7 @@
 //! | `node_states.rs` | each node's health, and whether a quorum is available |
 //! | `findings.rs` | groups the findings of `doctor` by their nodes |
 //! | `lock_text.rs` | an inspected lock as text |
+//! | `dead_holders.rs` | finds the holders that may have died and left long keys |
 //! | `marks.rs` | the completion marks of a lock's scheduled jobs |
 //! | `periods.rs` | whether a lock's job is done for the current day, week, month and year |
 //! | `jobs.rs` | what has become of a scheduled job, by its record and its marks |
@@ -15,6 +16,7 @@
 //! | `breaking.rs` | forcibly releases another client's lock, for `break` and `top` |
 
 pub(crate) mod breaking;
+pub(crate) mod dead_holders;
 pub(crate) mod election;
 pub(crate) mod findings;
 pub(crate) mod job_text;

@@ -4,6 +4,7 @@ pub(crate) mod exporter;
 mod foreign_keys;
 pub(crate) mod holders;
 mod jobs;
+mod long_keys;
 mod own_window;
 mod partitions;
 mod replicas;

@@ -35,6 +35,25 @@ fn on_a_terminal(urls: &[String]) -> Terminal {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn the_footer_says_how_long_a_break_waits() {
+    let testbed = one_node().await;
+    let (_redlock, lease) = super::long_keys::long_lease(&testbed, "sync").await;
+    let mut terminal = on_a_terminal(&testbed.urls());
+    let mut screen = vt100::Parser::new(ROWS, COLUMNS, 0);
+    let operator = async {
+        terminal.draws(&mut screen, "sync").await;
+        terminal.press("b");
+        terminal.draws(&mut screen, "[y/N] break sync?").await;
+        terminal.press("y");
+        terminal.draws(&mut screen, "waiting up to").await;
+    };
+    tokio::join!(operator, lease.asked_to_stop());
+    let _ = lease.release().await;
+    terminal.draws(&mut screen, "broken: the lock ended").await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_lock_is_found_and_broken() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();

@@ -14,6 +14,7 @@ use super::inspector::Inspector;
 use crate::MAX_TTL;
 use crate::node::{ControlMessage, EventSink, Listening, LockEvent, OwnerToken};
 use crate::protocol::quorum::quorum;
+use crate::protocol::ttl::whole_seconds;
 use crate::request::round::Round;
 use crate::request::{Nodes, Operation, Outcome, Request, listen_to_all};
 use crate::sys::timer::timeout;
@@ -83,12 +84,16 @@ pub(crate) fn listen(
 impl Inspector {
     /// Asks the holder to stop, and waits for its release if the holder acknowledges within `ack_timeout`.
     /// Returns whether the lock has ended. If it has ended by expiry, the holder's job may still be running.
+    ///
+    /// If the holder acknowledges but does not release at once, `on_waiting` gets the longest time that this
+    /// call may still wait, rounded up to seconds.
     pub(crate) async fn ask_to_stop(
         &self,
         resource: Arc<str>,
         key: Arc<str>,
         owner: OwnerToken,
         ack_timeout: Duration,
+        on_waiting: &(dyn Fn(Duration) + Sync),
     ) -> bool {
         let mut lock = self.inspect(resource.clone(), key.clone()).await;
         if lock.owner() != Some(owner) && !lock.may_be_held_by(owner) {
@@ -109,6 +114,7 @@ impl Inspector {
         timeout(runtime, ack_timeout, subscribed).await;
         let started = Instant::now();
         let mut was_held = false;
+        let mut has_reported_wait = false;
         loop {
             let message = ControlMessage::Stop;
             let request = Request::new(key.clone(), Operation::SendControlMessage { owner, message });
@@ -149,8 +155,14 @@ impl Inspector {
             } else {
                 Duration::ZERO
             };
-            if started.elapsed() >= ack_timeout.saturating_add(stop_timeout) {
+            let limit = ack_timeout.saturating_add(stop_timeout);
+            let time_left = limit.saturating_sub(started.elapsed());
+            if time_left.is_zero() {
                 return false;
+            }
+            if is_stopping && !has_reported_wait {
+                has_reported_wait = true;
+                on_waiting(whole_seconds(time_left));
             }
         }
     }

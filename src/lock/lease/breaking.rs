@@ -31,7 +31,8 @@ pub(super) fn subscription_time(lease: &SharedLease) -> Moment {
 impl LeaseHandle {
     /// Waits until an operator [asks this holder to stop](crate::Redlock::ask_to_stop), as `quorlock break` does, and acknowledges the
     /// request. Then stop the work and release the lease, which is held and renewed meanwhile. The operator waits for the release for
-    /// about as long as the lease had left.
+    /// about as long as the lock's keys had left. That can be the whole [TTL](crate::LockRequest::ttl), even
+    /// if the guard window gives the lease less time.
     ///
     /// This call subscribes one second after the acquire, or after a rescue from a blocked runtime, and needs the permission to do so.
     /// Never returns once the lease has ended. Also returns when this client [drains](crate::Redlock::drain).

@@ -27,12 +27,13 @@ use futures_util::future::{BoxFuture, FutureExt};
 use quorlock::node::OwnerToken;
 use ratatui::DefaultTerminal;
 use serde_json::{Value, json};
-use tokio::sync::mpsc::{Receiver, channel};
+use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use crate::args::Top;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
+use crate::output::format::short;
 use crate::output::report::Report;
 use crate::output::{holder, out, scanning};
 use crate::process::signals::{self, Signals};
@@ -103,6 +104,7 @@ async fn event_loop(
     let mut surveyor = None;
     let mut surveys = None;
     let mut breaking = None;
+    let (progress_sender, mut break_progress) = channel(1);
     loop {
         terminal
             .draw(|frame| view::draw(frame, &state))
@@ -120,8 +122,11 @@ async fn event_loop(
             },
             outcome = wait_if_some(&mut breaking) => {
                 breaking = None;
+                // A late report of the wait must not replace the outcome.
+                let _ = break_progress.try_recv();
                 state.set_message(outcome);
             }
+            Some(message) = break_progress.recv() => state.set_message(message),
             _ = signals.next() => return Ok(End::Code(exit::OK)),
             event = keys.recv() => {
                 let Some(event) = event else {
@@ -132,7 +137,8 @@ async fn event_loop(
                     (KeyAction::Quit, _) => return Ok(End::Code(exit::OK)),
                     (KeyAction::Break(lock, owner), Some(surveyor)) => {
                         state.set_message(format!("breaking: {lock}"));
-                        breaking = Some(break_lock(surveyor.clone(), lock, owner).boxed());
+                        let progress = progress_sender.clone();
+                        breaking = Some(break_lock(surveyor.clone(), lock, owner, progress).boxed());
                     }
                     _ => {}
                 }
@@ -158,9 +164,28 @@ async fn wait_if_some<T>(work: &mut Option<BoxFuture<'_, T>>) -> T {
     }
 }
 
-/// Takes the lock away from its holder, and returns a message for the screen's footer.
-async fn break_lock(surveyor: Arc<Surveyor>, lock: Arc<str>, owner: OwnerToken) -> String {
-    let message = match stop_and_break(surveyor.redlock(), &lock, owner, Some(STOP_ACK_TIMEOUT)).await {
+/// Takes the lock away from its holder, and returns a message for the screen's footer. `progress` gets the
+/// message to show while the holder is awaited.
+async fn break_lock(
+    surveyor: Arc<Surveyor>,
+    lock: Arc<str>,
+    owner: OwnerToken,
+    progress: Sender<String>,
+) -> String {
+    let on_waiting = |limit| {
+        let limit = short(limit);
+        let _ = progress.try_send(format!(
+            "waiting up to {limit}; `quorlock break --now` does not wait: {lock}"
+        ));
+    };
+    let breaking = stop_and_break(
+        surveyor.redlock(),
+        &lock,
+        owner,
+        Some(STOP_ACK_TIMEOUT),
+        &on_waiting,
+    );
+    let message = match breaking.await {
         Ok((outcome, votes)) => outcome.words(&votes),
         Err(error) => error.to_string(),
     };
