@@ -238,7 +238,14 @@ async fn with_far_nodes(far: usize) -> (Testbed, Vec<String>) {
 #[tokio::test]
 async fn distant_node_is_awaited_and_reported() {
     let (testbed, urls) = with_far_nodes(1).await;
-    let options = ["--json", "--ttl", "9s", "--connect-timeout", "30s"];
+    let options = [
+        "--json",
+        "--ttl",
+        "9s",
+        "--guard-window=1h",
+        "--connect-timeout",
+        "30s",
+    ];
     let mut running = Running::start(with(&urls, &lasting("3s", &options)));
     // The round trips tell all of this.
     while running.event("measuring").await["what"] != "one task" {}
@@ -284,7 +291,7 @@ async fn hung_node_makes_locks_wait_for_distant_nodes() {
 #[tokio::test]
 async fn distant_nodes_leave_no_quorum_for_short_ttl() {
     let (_testbed, urls) = with_far_nodes(3).await;
-    let options = ["--ttl", "1500ms", "--connect-timeout", "30s"];
+    let options = ["--ttl", "1500ms", "--guard-window=1h", "--connect-timeout", "30s"];
     // The far nodes use up three seconds. The near ones need the rest for more than one sample.
     let (code, told) = measured(&urls, &lasting("5s", &options)).await;
     assert_eq!(code, Some(69), "{told}");
@@ -300,7 +307,7 @@ async fn distant_nodes_leave_no_quorum_for_short_ttl() {
         .split(" or more")
         .next()
         .unwrap();
-    let options = ["--ttl", advised, "--connect-timeout", "30s"];
+    let options = ["--ttl", advised, "--guard-window=1h", "--connect-timeout", "30s"];
     let (code, told) = measured(&urls, &lasting("1s", &options)).await;
     assert_eq!((code, &*findings(&told, "node_late")), (Some(0), ""), "{told}");
 }

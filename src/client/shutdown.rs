@@ -29,36 +29,45 @@ const MAX_NAMES_SHOWN: usize = 20;
 /// [`Redlock::drain`] has reached its limit. If the process exits now, the remaining locks stay blocked until their
 /// keys expire. The message gives that time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", describe(.resources, *.blocked_for))]
+#[error("{}", self.describe())]
 #[non_exhaustive]
 pub struct NotDrained {
     /// The resources whose holders have not stopped, or have ended with the runtime and left their locks. Empty if all holders have
     /// stopped, but no quorum has confirmed a release.
     pub resources: Vec<Arc<str>>,
     blocked_for: Duration,
+    /// Whether any lease still has an owner, who could release it.
+    has_owners: bool,
 }
 
-fn describe(resources: &[Arc<str>], blocked_for: Duration) -> String {
-    let time = humantime::format_duration(blocked_for);
-    if resources.is_empty() {
-        return format!(
-            "all holders have stopped, but no quorum has confirmed that their keys are deleted. After an exit, the \
-             locks may stay blocked for up to {time}. Give drain more time"
-        );
+impl NotDrained {
+    fn describe(&self) -> String {
+        let (resources, time) = (&self.resources, humantime::format_duration(self.blocked_for));
+        if resources.is_empty() {
+            return format!(
+                "all holders have stopped, but no quorum has confirmed that their keys are deleted. After an exit, \
+                 the locks may stay blocked for up to {time}. Give drain more time"
+            );
+        }
+        let mut names: Vec<_> = resources
+            .iter()
+            .take(MAX_NAMES_SHOWN)
+            .map(|name| format!("{name:?}"))
+            .collect();
+        if resources.len() > names.len() {
+            names.push(format!("and {} more", resources.len() - names.len()));
+        }
+        let advice = if self.has_owners {
+            "End their work first, which frees them"
+        } else {
+            "Call drain before the runtime ends"
+        };
+        format!(
+            "these locks are still in use, and were not released: {}. After an exit, they may stay blocked for up to \
+             {time}. {advice}",
+            names.join(", ")
+        )
     }
-    let mut names: Vec<_> = resources
-        .iter()
-        .take(MAX_NAMES_SHOWN)
-        .map(|name| format!("{name:?}"))
-        .collect();
-    if resources.len() > names.len() {
-        names.push(format!("and {} more", resources.len() - names.len()));
-    }
-    format!(
-        "these locks are still in use, and were not released: {}. After an exit, they may stay blocked for up to \
-         {time}. End their work first, which frees them",
-        names.join(", ")
-    )
 }
 
 /// # Shutting down
@@ -136,10 +145,7 @@ impl Redlock {
                 .is_some();
             let resources = self.inner.leases.resources();
             if !resources.is_empty() || !(is_in_time || self.is_drained()) {
-                return Err(NotDrained {
-                    resources,
-                    blocked_for: self.longest_block(),
-                });
+                return Err(self.not_drained(resources));
             }
             let time_left = limit.saturating_sub(began.elapsed());
             let rest = join_all(self.inner.partitions.started().map(Partition::finish_drain));
@@ -148,8 +154,8 @@ impl Redlock {
         }))
     }
 
-    /// Returns for how long an exit may leave this client's locks blocked, in whole seconds.
-    fn longest_block(&self) -> Duration {
+    /// Describes what an exit would leave blocked, and for how long.
+    fn not_drained(&self, resources: Vec<Arc<str>>) -> NotDrained {
         let (leases, now) = (&self.inner.leases, Instant::now());
         let partitions = self.inner.partitions.started();
         let deleted = partitions.filter_map(|partition| partition.cleanup.unconfirmed_until());
@@ -157,7 +163,11 @@ impl Redlock {
             .chain(leases.last_unreleased_expiry())
             .map(|expiry| expiry - now);
         let in_use = leases.all().into_iter().map(|lease| lease.longest_block());
-        whole_seconds(ended.chain(in_use).max().unwrap_or_default())
+        NotDrained {
+            resources,
+            blocked_for: whole_seconds(ended.chain(in_use).max().unwrap_or_default()),
+            has_owners: !leases.is_empty(),
+        }
     }
 
     fn is_drained(&self) -> bool {
@@ -222,7 +232,7 @@ impl Redlock {
             }
             let resources = self.inner.leases.resources();
             if !resources.is_empty() {
-                log::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources, self.longest_block()));
+                log::warn!(target: "quorlock::lease", "shutting down: {}", self.not_drained(resources));
             }
             join_all(self.inner.partitions.started().map(Partition::shut_down)).await;
         })

@@ -371,6 +371,9 @@ async fn a_drain_that_runs_out_says_for_how_long_the_locks_stay_blocked() {
     );
 
     let redlock = mock.connect().await.unwrap();
+    let earlier = redlock.lock("earlier").ttl(10 * LONG).await.unwrap();
+    drop(earlier);
+    sleep(SECOND).await;
     let lease = redlock.lock("job").ttl(LONG).await.unwrap();
     mock.stop_all();
     drop(lease);

@@ -405,7 +405,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
     let mut releaser = Releaser::new(&redlock, report);
     // A signal ends this wait and the process, because no handler is installed yet.
     let outcome = releaser
-        .confirm(&names, handle.owner(), ttl, first.clone(), pending())
+        .confirm(&names, handle.owner(), retry_time(ttl), first.clone(), pending())
         .await;
     let (code, doubt) = match (&first, &outcome) {
         (ReleaseOutcome::Released, _) => (exit::OK, ""),

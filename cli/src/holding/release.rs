@@ -56,16 +56,13 @@ impl<'a> Releaser<'a> {
         is_lost: bool,
         signals: &mut Signals,
     ) -> Result<(), Failure> {
-        let remaining = time_of_long_keys(lease).unwrap_or(lease.remaining());
+        let limit = match time_of_long_keys(lease) {
+            Some(time) => time.min(MAX_RETRY_TIME),
+            None => retry_time(lease.remaining()),
+        };
         let (resource, first) = (lease.resource(), releasing.await);
         let outcome = &self
-            .confirm(
-                &[resource],
-                lease.owner(),
-                remaining,
-                first,
-                signals.termination(),
-            )
+            .confirm(&[resource], lease.owner(), limit, first, signals.termination())
             .await;
         if !is_lost || matches!(outcome, ReleaseOutcome::Uncertain(_)) {
             self.report.event(&Event::Released { lease, outcome });
@@ -79,7 +76,7 @@ impl<'a> Releaser<'a> {
         Err(Failure::new(exit::LOST, message))
     }
 
-    /// Returns the final outcome of a release. If `outcome` is uncertain, waits for the library's retries until [`retry_time`] has
+    /// Returns the final outcome of a release. If `outcome` is uncertain, waits for the library's retries until `limit` has
     /// passed or `interrupted` completes. The client acquires no locks afterwards.
     ///
     /// `names` has the lock's name, and then any other name that a handle with a line end may mean.
@@ -87,7 +84,7 @@ impl<'a> Releaser<'a> {
         &mut self,
         names: &[&str],
         owner: OwnerToken,
-        remaining: Duration,
+        limit: Duration,
         outcome: ReleaseOutcome,
         interrupted: impl Future<Output = ()>,
     ) -> ReleaseOutcome {
@@ -98,7 +95,6 @@ impl<'a> Releaser<'a> {
             return outcome;
         }
         let resource = names[0];
-        let limit = retry_time(remaining);
         if limit.is_zero() {
             return outcome;
         }

@@ -180,7 +180,7 @@ async fn release_of_a_handle_with_a_line_end_outlasts_an_outage() {
 #[tokio::test]
 async fn hold_retries_the_release_of_long_keys_for_longer_than_its_lease_would_allow() {
     let testbed = behind_proxies(1).await;
-    let mut running = start(&testbed, "--json", &["hold", "--ttl=1h", "job"]).await;
+    let mut running = start(&testbed, "--json", &["hold", "--ttl=45s", "job"]).await;
     all_proxies(&testbed, Proxy::cut);
     running.close_input();
     let notice = loop {

@@ -168,9 +168,12 @@ impl Cleanup {
         self.0.unfinished.is_empty() || nodes.lists().have_quorum(|number| is_clean(&nodes[number]))
     }
 
-    /// Returns when all accepted keys will have expired. `None` if a quorum has confirmed their deletion.
+    /// Returns when the client's remaining keys will have expired. `None` if a quorum has confirmed all deletions.
     pub(crate) fn unconfirmed_until(&self) -> Option<Instant> {
-        (!self.is_confirmed_by_quorum()).then(|| *lock(&self.0.all_gone_by))
+        self.0
+            .tracker
+            .last_expiry()
+            .filter(|_| !self.is_confirmed_by_quorum())
     }
 
     /// Returns whether the node has yet to confirm a deletion of this owner token.

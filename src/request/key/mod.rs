@@ -82,6 +82,15 @@ impl KeyTracker {
     pub(crate) fn find(&self, key: &Arc<str>, owner: OwnerToken) -> Option<Arc<TrackedKey>> {
         lock(&self.0).get(&(owner, key.clone()))?.upgrade()
     }
+
+    /// Returns when the last of the keys that this client may still have will have expired.
+    pub(crate) fn last_expiry(&self) -> Option<Instant> {
+        // Copied first, because dropping a key's last reference takes the map's mutex.
+        let keys = Vec::from_iter(lock(&self.0).values().cloned());
+        keys.iter()
+            .filter_map(|key| Some(key.upgrade()?.lock().expired_at))
+            .max()
+    }
 }
 
 /// A lock's key on all nodes, under one owner token.
