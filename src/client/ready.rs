@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
-use crate::node::votes::{causes, short};
+use crate::node::votes::after_verdict;
 use crate::node::{Fault, GuardAdvice, NodeState};
 use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL};
 use crate::protocol::quorum::quorum;
@@ -24,11 +24,7 @@ use crate::sys::coop::cooperative;
 #[non_exhaustive]
 pub enum NotReady {
     /// The [restart guard](crate::docs::design::glossary) lasts longer than the limit.
-    #[error(
-        "the nodes grant no locks for another {}, because they are new, restarted or emptied, or have had a failover \
-         (restart guard): {advice}",
-        short(*remaining)
-    )]
+    #[error("{}", advice.message(*remaining, None))]
     #[non_exhaustive]
     Guard {
         /// The time until a quorum grants locks.
@@ -39,8 +35,8 @@ pub enum NotReady {
     },
     /// Too many nodes are down, or keep being excluded, for example because they keep evicting keys.
     #[error(
-        "{}too few nodes grant locks",
-        causes(faults.iter().map(|(node, fault)| (&**node, fault)))
+        "too few nodes grant locks{}",
+        after_verdict(faults.iter().map(|(node, fault)| (&**node, fault)))
     )]
     #[non_exhaustive]
     NoQuorum {

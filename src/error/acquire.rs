@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease::Lost;
-use crate::node::votes::{Votes, once_each, short};
-use crate::node::{Fault, Holder, ListConflict};
+use crate::node::votes::{Votes, list_faults, short};
+use crate::node::{Holder, ListConflict};
 use crate::options::{ConfigError, MAX_READERS};
 use crate::sys::running_calls::End;
 
@@ -55,9 +55,9 @@ pub enum AcquireError {
     /// must be done needs a retry. The usual cause is a node that is down, together with a key that a dead client has left on
     /// another node. That key expires within its TTL.
     #[error(
-        "{}{resource:?} was not locked, and may be free: the votes stayed split, so that nobody has a quorum of the nodes \
-         that answer ({}); try again: {}",
-        .votes.causes(), describe_attempts(*.attempts, *.waited), .votes.counts()
+        "{resource:?} was not locked, and may be free: the votes stayed split, so that nobody has a quorum of the nodes \
+         that answer ({}); try again: {votes}",
+        describe_attempts(*.attempts, *.waited)
     )]
     #[non_exhaustive]
     Undecided {
@@ -262,41 +262,28 @@ fn describe_attempts(attempts: u32, waited: Duration) -> String {
     format!("{attempts} attempt{plural} in {}", short(waited))
 }
 
-/// An outage begins with the nodes to look at. The restart guard needs no repair, so its message has the time and the advice instead.
+/// The counts of votes help only in an outage. If the nodes answer but make the client wait, the message has
+/// the time and the advice instead.
 fn describe_no_quorum(resource: &str, attempts: u32, waited: Duration, votes: &Votes) -> String {
-    let guards = votes
-        .named_faults()
-        .map(|(_, fault)| fault)
-        .filter(|fault| fault.is_restart_guard());
-    let advice = votes.guard_advice().filter(|_| !votes.out_of_reach());
-    let (Some(longest), Some(advice)) = (guards.max_by_key(|fault| fault.gives_locks_in()), advice) else {
-        let (causes, attempts, counts) = (
-            votes.causes(),
-            describe_attempts(attempts, waited),
-            votes.counts(),
-        );
-        return format!(
-            "{causes}{resource:?} was not locked, because too few nodes voted ({attempts}): {counts}"
-        );
-    };
-    let cause = match longest {
-        Fault::Restarted { remaining, .. } => format!(
-            "a new, restarted or emptied node grants no locks for another {} (restart guard), and neither does \
-             a node after a failover",
-            short(*remaining)
-        ),
-        other => other.to_string(),
-    };
-    let mut text = format!("{resource:?} was not locked: {cause}; {advice} (Redlock::ready waits)");
-    let others = once_each(
-        votes
-            .named_faults()
-            .filter(|(_, fault)| !fault.is_restart_guard()),
-    );
-    if !others.is_empty() {
-        text = format!("{text}; {others}");
+    if votes.out_of_reach() || !votes.any_fault(|fault| fault.gives_locks_in().is_some()) {
+        let attempts = describe_attempts(attempts, waited);
+        return format!("{resource:?} was not locked, because too few nodes voted ({attempts}): {votes}");
     }
-    text
+    let (guarded, others): (Vec<_>, Vec<_>) = votes
+        .named_faults()
+        .partition(|(_, fault)| fault.is_restart_guard());
+    let remaining = guarded
+        .iter()
+        .filter_map(|(_, fault)| fault.gives_locks_in())
+        .max();
+    let mut causes = Vec::new();
+    if let Some((advice, remaining)) = votes.guard_advice().zip(remaining) {
+        causes.push(advice.message(remaining, Some("Redlock::ready")));
+    }
+    if !others.is_empty() {
+        causes.push(list_faults(others.into_iter()));
+    }
+    format!("{resource:?} was not locked: {}", causes.join(". "))
 }
 
 pub(super) fn by_holder(holder: &Option<Holder>) -> String {

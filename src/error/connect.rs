@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::votes::{Votes, once_each, short};
+use crate::node::votes::{Votes, after_verdict, once_each, short};
 use crate::node::{self, Fault, ListConflict};
 use crate::options::ConfigError;
 use crate::sys::runtime::RuntimeError;
@@ -21,10 +21,7 @@ pub enum ConnectError {
     Misconfigured(Votes),
     /// Fewer than a quorum of nodes could be connected in time. `connect` fails before its timeout if wrong passwords,
     /// permissions or TLS settings make a quorum impossible.
-    #[error(
-        "{}no quorum of nodes came up within {}: {} of {} nodes up, {} needed",
-        .votes.causes(), short(*.waited), .votes.outstanding(), .votes.iter().count(), .votes.quorum()
-    )]
+    #[error("{}", describe_no_quorum(*.waited, .votes))]
     NoQuorum {
         /// How long `connect` waited.
         waited: Duration,
@@ -66,6 +63,23 @@ impl From<RuntimeError> for ConnectError {
             RuntimeError::BuiltWithout(needs) => ConnectError::IncompleteRuntime { needs },
         }
     }
+}
+
+fn describe_no_quorum(waited: Duration, votes: &Votes) -> String {
+    let is_refusal = |fault: &Fault| matches!(fault, Fault::Auth { .. });
+    if !votes.have_quorum_without(is_refusal) {
+        // `connect` gives up at once then, so the other nodes may not have had their time.
+        let refusals = after_verdict(votes.named_faults().filter(|(_, fault)| is_refusal(fault)));
+        return format!("the nodes refused the login{refusals}. Check the user name and the password");
+    }
+    format!(
+        "no quorum of nodes came up within {} ({} of {} connected, {} needed){}",
+        short(waited),
+        votes.outstanding(),
+        votes.iter().count(),
+        votes.quorum(),
+        after_verdict(votes.named_faults())
+    )
 }
 
 fn describe_unfit_nodes(votes: &Votes) -> String {

@@ -15,9 +15,8 @@ pub enum ExtendError {
     /// No quorum of nodes confirmed the extension. The lease is still valid until its previous deadline, and the call
     /// can be retried until then.
     #[error(
-        "{}the lease was not extended, because too few nodes confirmed the extension; it stays valid until its previous \
-         deadline, so retry before then: {}",
-        .votes.causes(), .votes.counts()
+        "the lease was not extended, because too few nodes confirmed the extension; it stays valid until its previous \
+         deadline, so retry before then: {votes}"
     )]
     NoQuorum {
         /// The nodes' answers.
@@ -48,8 +47,7 @@ pub enum AttachError {
     /// No quorum of nodes confirmed in time that the lease still holds the lock. The call can be retried until the TTL has
     /// passed. After a crash, the [restart guard](crate::docs::design::glossary) may last longer than the lock: the message then says so.
     #[error(
-        "{}no quorum confirmed that the lock is still held ({}): {}",
-        .votes.causes(), .votes.counts(),
+        "no quorum confirmed that the lock is still held; {}: {votes}",
         if .votes.guard_outlasts_lock() {
             "the lock will be gone when the restart guard ends, so stop the work, and acquire the lock again"
         } else if .votes.are_confirming() {

@@ -13,9 +13,8 @@ pub enum PeriodError {
     /// Fewer than a quorum of nodes confirmed that this lease holds the lock. Only such nodes can read or write the
     /// [completion mark](crate::docs::design::glossary).
     #[error(
-        "{}no quorum of nodes confirms that this lease holds the lock, so the record of whether this period's work is \
-         done could not be read or written: {}",
-        .votes.causes(), .votes.counts()
+        "the record of this period's work could not be read or written, because no quorum of nodes confirms that this \
+         lease holds the lock: {votes}"
     )]
     NoQuorum {
         /// The nodes' answers.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::acquire::by_holder;
-use crate::node::votes::causes;
+use crate::node::votes::after_verdict;
 use crate::node::{Fault, Holder};
 use crate::options::ConfigError;
 
@@ -25,8 +25,8 @@ pub enum WaitError {
     },
     /// Too few nodes gave a usable answer, because of an outage or the [restart guard](crate::RedlockBuilder::restart_guard).
     #[error(
-        "{}{resource:?} may be held or free, because too few nodes gave a usable answer",
-        causes(.faults.iter().map(|(node, fault)| (&**node, fault)))
+        "{resource:?} may be held or free, because too few nodes gave a usable answer{}",
+        after_verdict(.faults.iter().map(|(node, fault)| (&**node, fault)))
     )]
     #[non_exhaustive]
     NoQuorum {

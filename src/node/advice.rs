@@ -1,25 +1,22 @@
 //! What to do about nodes in their restart guard.
 
-use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::protocol::node::fault::Fault;
+use crate::protocol::node::fault::wait::guard_pause_with_causes;
 use crate::sys::text::shell_quoted;
 
 pub(crate) const DEFAULT_KEY_PREFIX: &str = "quorlock:";
 
-/// What to do about nodes in their restart guard. Displays as a clause to follow a fault's message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// What to do about nodes in their restart guard. The default is to wait, which is always safe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuardAdvice {
-    remedy: Remedy,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Remedy {
-    /// The locks of earlier clients may still be held, so skipping the guard would be unsafe.
-    Wait,
-    /// A flushed server looks the same as a new one, so only the user can decide whether to skip the guard.
-    InitIfNew { key_prefix: Arc<str> },
+    /// The key prefix for `quorlock init`, if the nodes may be new. A flushed server looks the same as a new
+    /// one, so only the user can decide whether to skip the guard. On used nodes, locks may still be held.
+    prefix_to_init: Option<Arc<str>>,
+    /// Whether another client can extend the guard.
+    may_last_longer: bool,
 }
 
 impl GuardAdvice {
@@ -34,26 +31,35 @@ impl GuardAdvice {
         let is_replaced = guarded
             .map(|fault| matches!(fault, Fault::Replaced { .. }))
             .max()?;
-        let remedy = if was_used || is_replaced {
-            Remedy::Wait
-        } else {
-            let key_prefix = key_prefix.into();
-            Remedy::InitIfNew { key_prefix }
-        };
-        Some(GuardAdvice { remedy })
+        Some(GuardAdvice {
+            prefix_to_init: (!was_used && !is_replaced).then(|| key_prefix.into()),
+            may_last_longer: is_replaced,
+        })
     }
-}
 
-impl fmt::Display for GuardAdvice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.remedy {
-            Remedy::Wait => f.write_str("wait, because earlier locks may still be held"),
-            Remedy::InitIfNew { key_prefix } => write!(
-                f,
-                "wait; if all servers are new and up, run `{}`; if two holders do no harm, add \
-                 ?restart_guard=off to each URL",
-                init_command(key_prefix)
-            ),
+    /// Says that the guard prevents a quorum for the time `remaining`, why, and what to do. `means_to_wait`
+    /// is the call or the option that waits, if the reader needs one.
+    pub fn message(&self, remaining: Duration, means_to_wait: Option<&str>) -> String {
+        let pause = guard_pause_with_causes(remaining, self.may_last_longer);
+        format!("the nodes grant {pause}. {}", self.next_step(means_to_wait))
+    }
+
+    /// Returns the next step, and for nodes that may be new also how to do without the guard. That is for
+    /// reports and the log, which are read during a setup.
+    pub fn all_remedies(&self) -> String {
+        let mut text = self.next_step(None);
+        if self.prefix_to_init.is_some() {
+            text += ". If two holders of a lock are harmless, add ?restart_guard=off to each URL";
+        }
+        text
+    }
+
+    /// Returns a sentence without its full stop.
+    pub fn next_step(&self, means_to_wait: Option<&str>) -> String {
+        let wait = means_to_wait.map_or("Wait".to_owned(), |means| format!("Wait with {means}"));
+        match &self.prefix_to_init {
+            Some(prefix) => format!("{wait}, or run `{}` if all servers are new", init_command(prefix)),
+            None => format!("{wait}: earlier locks may still be held"),
         }
     }
 }
@@ -76,8 +82,6 @@ fn init_command(key_prefix: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -85,7 +89,11 @@ mod tests {
         let (ago, remaining) = (Duration::ZERO, Duration::from_secs(7));
         let advises_init = |fault, was_used| {
             let advice = GuardAdvice::of([&fault], was_used, DEFAULT_KEY_PREFIX)?;
-            Some(advice.to_string().contains("`quorlock init`"))
+            Some(
+                advice
+                    .next_step(None)
+                    .contains("`quorlock init` if all servers are new"),
+            )
         };
         assert_eq!(
             advises_init(Fault::Restarted { ago, remaining }, false),

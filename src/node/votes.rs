@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::node::{DEFAULT_KEY_PREFIX, Fault, GuardAdvice, ListConflict, OwnerToken, Reply};
 use crate::protocol::group::RefusalReason;
+use crate::protocol::node::fault::wait::seconds;
 use crate::protocol::quorum::{Lists, Tallies, Vote, quorum};
 use crate::protocol::tie_break;
 use crate::sys::millis;
@@ -319,19 +320,9 @@ impl Votes {
         of_owner.max()
     }
 
-    /// Returns the nodes' faults as the beginning of a message: see [`causes`].
-    pub(crate) fn causes(&self) -> String {
-        causes(self.named_faults())
-    }
-
     /// Returns each fault, with the name of its node.
     pub(crate) fn named_faults(&self) -> impl Iterator<Item = (&str, &Fault)> {
         self.iter().filter_map(|vote| Some((&*vote.node, vote.fault()?)))
-    }
-
-    /// Returns the summary without the faults, for a message that has begun with them.
-    pub(crate) fn counts(&self) -> impl fmt::Display {
-        Counts(self)
     }
 
     fn count_replies(&self, predicate: fn(Reply) -> bool) -> usize {
@@ -356,45 +347,33 @@ impl fmt::Debug for Votes {
 
 impl fmt::Display for Votes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.faults() {
-            0 => write!(f, "{}", self.counts()),
-            _ => write!(f, "{}; {}", self.counts(), list_faults(self.named_faults())),
-        }
-    }
-}
-
-struct Counts<'a>(&'a Votes);
-
-impl fmt::Display for Counts<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Counts(votes) = self;
-        let guarded = votes
+        let guarded = self
             .iter()
             .filter_map(NodeVote::fault)
             .filter(|fault| fault.is_restart_guard())
             .count();
         let counts = [
-            (votes.yes(), "yes"),
+            (self.yes(), "yes"),
             (
-                votes.count_replies(|reply| matches!(reply, Reply::Held { .. })),
+                self.count_replies(|reply| matches!(reply, Reply::Held { .. })),
                 "held",
             ),
             (
-                votes.count_replies(|reply| matches!(reply, Reply::Missing | Reply::Unchecked)),
+                self.count_replies(|reply| matches!(reply, Reply::Missing | Reply::Unchecked)),
                 "missing",
             ),
-            (votes.count_replies(|reply| reply == Reply::Foreign), "taken over"),
+            (self.count_replies(|reply| reply == Reply::Foreign), "taken over"),
             (guarded, "in the restart guard"),
-            (votes.faults() - guarded, "faulty"),
-            (votes.outstanding(), "not waited for"),
+            (self.faults() - guarded, "faulty"),
+            (self.outstanding(), "not waited for"),
         ];
-        let plural = if votes.votes.len() == 1 { "" } else { "s" };
-        write!(f, "{} node{plural}, quorum {}", votes.votes.len(), votes.quorum())?;
-        if votes.details.lists.is_joint() {
+        let plural = if self.votes.len() == 1 { "" } else { "s" };
+        write!(f, "{} node{plural}, quorum {}", self.votes.len(), self.quorum())?;
+        if self.details.lists.is_joint() {
             write!(
                 f,
                 " of the old and {} of the new",
-                quorum(votes.details.lists.target().len())
+                quorum(self.details.lists.target().len())
             )?;
         }
         let mut separator = ": ";
@@ -402,34 +381,55 @@ impl fmt::Display for Counts<'_> {
             write!(f, "{separator}{count} {what}")?;
             separator = ", ";
         }
-        if let Some(remaining) = votes.remaining_of_holder().filter(|time| time.as_millis() > 0) {
-            write!(f, " (expires in {} unless renewed)", short(remaining))?;
+        if let Some(remaining) = self.remaining_of_holder().filter(|time| time.as_millis() > 0) {
+            write!(f, " (expires in {} unless renewed)", seconds(remaining))?;
         }
-        if let Some(why) = votes.group_refusal() {
+        if let Some(why) = self.group_refusal() {
             write!(f, "; {why}")?;
         }
-        match votes.endless() {
+        match self.endless() {
             0 => {}
             1 => f.write_str(" (1 key has no expiry: it never ends by itself)")?,
             count => write!(f, " ({count} keys have no expiry: they never end by themselves)")?,
+        }
+        if self.faults() > 0 {
+            write!(f, "; {}", list_faults(self.named_faults()))?;
         }
         Ok(())
     }
 }
 
 /// Returns the faults as the beginning of a message, followed by "; ". Empty if there are none.
+#[cfg_attr(not(feature = "_tool"), allow(dead_code))]
 pub fn causes<'a>(faults: impl Iterator<Item = (&'a str, &'a Fault)>) -> String {
     let list = list_faults(faults);
     if list.is_empty() { list } else { list + "; " }
 }
 
-/// Returns each fault once, behind the nodes that have it. The longest restart guard stands for all.
-fn list_faults<'a>(faults: impl Iterator<Item = (&'a str, &'a Fault)>) -> String {
-    let (guarded, mut faults): (Vec<_>, Vec<_>) = faults.partition(|(_, fault)| fault.is_restart_guard());
-    if let Some((_, longest)) = guarded.iter().max_by_key(|(_, fault)| fault.gives_locks_in()) {
-        faults.extend(guarded.iter().map(|(node, _)| (*node, *longest)));
+/// Returns the faults as the end of a message, behind ": ". Empty if there are none.
+pub(crate) fn after_verdict<'a>(faults: impl Iterator<Item = (&'a str, &'a Fault)>) -> String {
+    let list = list_faults(faults);
+    if list.is_empty() {
+        list
+    } else {
+        format!(": {list}")
     }
-    once_each(faults.into_iter())
+}
+
+/// Returns each fault once, behind the nodes that have it. Nodes that wait for the same reason differ in
+/// their times, so the longest wait stands for all of them.
+pub fn list_faults<'a>(faults: impl Iterator<Item = (&'a str, &'a Fault)>) -> String {
+    let (waiting, others): (Vec<_>, Vec<_>) = faults.partition(|(_, fault)| fault.gives_locks_in().is_some());
+    let longest_like = |fault: &'a Fault| {
+        let all = waiting.iter().map(|(_, other)| *other);
+        all.filter(|other| {
+            other.kind() == fault.kind() || (other.is_restart_guard() && fault.is_restart_guard())
+        })
+        .max_by_key(|other| other.gives_locks_in())
+        .unwrap_or(fault)
+    };
+    let longest = waiting.iter().map(|&(node, fault)| (node, longest_like(fault)));
+    once_each(others.into_iter().chain(longest))
 }
 
 /// Returns "a, b: cause; c: other cause".
@@ -482,12 +482,28 @@ mod tests {
     }
 
     #[test]
+    fn nodes_that_wait_for_one_reason_share_the_longest_wait() {
+        let evicted = |seconds| Fault::Evicted {
+            remaining: Duration::from_secs(seconds),
+            advice: None,
+        };
+        let replaced = Fault::Replaced {
+            remaining: Duration::from_secs(60),
+        };
+        let faults = [("a", &evicted(20)), ("b", &replaced), ("c", &evicted(35))];
+        assert_eq!(
+            list_faults(faults.into_iter()),
+            format!("a, c: {}; b: {replaced}", evicted(35))
+        );
+    }
+
+    #[test]
     fn summary_uses_singular_and_plural() {
         for (votes, words) in [
             (held(&[0]), "1 node, quorum 1: 1 held"),
             (
                 held(&[0, 1_500]),
-                "2 nodes, quorum 2: 2 held (expires in 1s 500ms unless renewed)",
+                "2 nodes, quorum 2: 2 held (expires in 2s unless renewed)",
             ),
         ] {
             assert_eq!(votes.to_string(), words);

@@ -71,13 +71,13 @@ async fn refusal_of_an_unrenewed_long_ttl_names_both_ways_out_and_only_a_real_pa
         let builder = seeded_mock().builder().restart_guard(is_guarded);
         let request = builder.connect().await.unwrap().lock("a").ttl(MINUTE);
         let refusal = request.watchdog(false).await.unwrap_err().to_string();
-        let places = ["is refused", "keep the watchdog on", "a guard_window of 60s"];
+        let places = ["is refused", "Keep the watchdog on", "a guard_window of 60s"];
         assert!(
             places.map(|part| refusal.find(part).unwrap()).is_sorted(),
             "{refusal}"
         );
         assert_eq!(refusal.contains("restart"), is_guarded, "{refusal}");
-        assert!(refusal.split(' ').count() <= 55, "{refusal}");
+        assert!(refusal.split(' ').count() <= 42, "{refusal}");
     }
 }
 

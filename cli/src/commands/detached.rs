@@ -93,22 +93,26 @@ async fn check_window(redlock: &Redlock, arguments: &Acquire) -> Result<(), Fail
         return Ok(());
     };
     let [ttl, window] = [times.ttl, window].map(one_word);
+    let setting = format!("--guard-window {ttl} (QUORLOCK_GUARD_WINDOW)");
+    // A longer window delays all locks of a prefix, so a prefix that stores none is better left alone.
     let (whose, raise) = match redlock.guard_window() {
-        Some(_) => (
-            "the set's",
+        Some(_) => {
+            let store = command_to_store_window(times.ttl);
+            (
+                "the set's",
+                format!("give every client of this key prefix {setting}, and run `{store}` for it"),
+            )
+        }
+        None => (
+            "the",
             format!(
-                ". To keep this prefix instead, give its clients that window, and run `{}` for it",
-                command_to_store_window(times.ttl)
+                "give this lock a new --key-prefix on all hosts together, and every client of it {setting}"
             ),
         ),
-        None => ("the", String::new()),
     };
     Err(Failure::usage(format!(
-        "--ttl {ttl} is longer than {whose} guard window of {window} (how long a restarted node waits before it \
-         grants locks). If the steps fit into one command, use `quorlock run`, which holds the lock for work of \
-         any length. Otherwise give this lock a --key-prefix of its own, on all hosts together, and every client \
-         of that prefix --guard-window {ttl} (QUORLOCK_GUARD_WINDOW). Only that prefix's locks then pause for \
-         {ttl} on new or restarted nodes{raise}"
+        "--ttl {ttl} is longer than {whose} guard window of {window}. Use `quorlock run`, which renews the lock. Or \
+         {raise}. Server restarts then pause that prefix's locks for {ttl}"
     )))
 }
 
@@ -385,7 +389,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
     }
     let redlock = connect(builder).await.map_err(|mut failure| {
         let resource = handle.resource();
-        failure.message += &format!("; {resource} may stay blocked for up to its TTL");
+        failure.message += &format!("; {resource} may stay blocked for its TTL");
         failure
     })?;
     // Afterwards, a missing key may be one that this release has deleted, so the first replies must decide.

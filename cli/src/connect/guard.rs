@@ -1,8 +1,8 @@
 //! Warnings and advice about the restart guard.
 
-use quorlock::cli::{self, GuardAdvice, RedlockExt, split_urls};
+use quorlock::NodeConfig;
+use quorlock::cli::{self, GuardAdvice, split_urls};
 use quorlock::node::Fault;
-use quorlock::{NodeConfig, Redlock};
 
 use crate::args::{Command, Nodes};
 use crate::output::event::{Event, EventLevel};
@@ -33,22 +33,13 @@ pub(crate) fn warn_if_off(command: &Command, report: &Report) {
     });
 }
 
-/// Returns advice about nodes in their restart guard, as a clause to append to a message. Empty if none of the faults has that
-/// cause.
+/// Returns advice about nodes in their restart guard, as a sentence to append to a message. Empty if none of
+/// the faults has that cause.
 pub(crate) fn advice<'a>(
     faults: impl IntoIterator<Item = &'a Fault>,
     was_used: bool,
     key_prefix: &str,
 ) -> String {
-    clause(GuardAdvice::of(faults, was_used, key_prefix))
-}
-
-/// As [`advice`], for the nodes that `redlock` currently excludes from voting. Also says whether `--ttl` has
-/// lengthened the guard.
-pub(crate) fn current_advice(redlock: &Redlock) -> String {
-    clause(redlock.current_guard_advice())
-}
-
-fn clause(advice: Option<GuardAdvice>) -> String {
-    advice.map_or_else(String::new, |advice| format!("; {advice}"))
+    GuardAdvice::of(faults, was_used, key_prefix)
+        .map_or_else(String::new, |advice| format!(". {}", advice.next_step(None)))
 }

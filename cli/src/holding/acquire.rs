@@ -235,20 +235,13 @@ impl ObstacleWatch {
 /// Describes the nodes that are down. `None` if the remaining nodes still form a quorum.
 fn missing_quorum(redlock: &Redlock) -> Option<String> {
     let nodes = redlock.nodes();
-    let down: Vec<String> = nodes
-        .iter()
-        .filter_map(|node| match &node.state {
-            NodeState::Down(fault) => Some(format!("{}: {fault}", node.name)),
-            _ => None,
-        })
-        .collect();
+    let down = Vec::from_iter(nodes.iter().filter_map(|node| match &node.state {
+        NodeState::Down(fault) => Some((&*node.name, fault)),
+        _ => None,
+    }));
     (nodes.len() - down.len() < quorum(nodes.len())).then(|| {
-        format!(
-            "{} of {} nodes down; {}",
-            down.len(),
-            nodes.len(),
-            down.join("; ")
-        )
+        let faults = cli::list_faults(down.iter().copied());
+        format!("{} of {} nodes down; {faults}", down.len(), nodes.len())
     })
 }
 

@@ -1,16 +1,14 @@
 //! Waits, with a countdown, until new, restarted or flushed nodes have finished their restart guard and grant locks.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quorlock::cli::{FaultExt, RedlockExt};
 use quorlock::node::{Fault, NodeState};
 use quorlock::{NotReady, Redlock};
 use tokio::time::{Instant, sleep};
 
-use crate::connect::guard;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel, Obstacle};
-use crate::output::format::utc;
 use crate::output::report::Report;
 
 /// How often the countdown is redrawn.
@@ -29,7 +27,7 @@ pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
 /// Returns the reason to show the user while the restart guard prevents a quorum. `None` if it does not.
 pub(crate) fn obstacle(redlock: &Redlock) -> Option<Obstacle> {
     let remaining = remaining(redlock)?;
-    Some(Obstacle::Guard(cause(redlock, remaining)))
+    Some(Obstacle::Guard(cause(redlock, remaining, None)))
 }
 
 /// Waits until the restart guard has ended on enough nodes. Fails at once if that takes longer than `limit`.
@@ -97,29 +95,25 @@ impl Drop for ClearCountdown<'_> {
 }
 
 fn too_long(redlock: &Redlock, resource: &str, remaining: Duration) -> Failure {
-    let mut message = format!(
-        "wait longer (--guard-wait): {resource:?} was not locked, because {}",
-        cause(redlock, remaining)
-    );
-    // Name the disconnected nodes, too: if they were connected, a quorum might not need the nodes that are in their restart guard.
-    for node in redlock.nodes() {
-        if !matches!(node.state, NodeState::Up { .. }) {
-            message += &format!("; {} is not connected", node.name);
-        }
+    let option = format!("--guard-wait {}m", seconds(remaining).as_secs() / 60 + 1);
+    let cause = cause(redlock, remaining, Some(&option));
+    let mut message = format!("{resource:?} was not locked: {cause}");
+    // If these nodes were connected, a quorum might not need the nodes that are in their restart guard.
+    let nodes = redlock.nodes();
+    let absent = nodes
+        .iter()
+        .filter(|node| !matches!(node.state, NodeState::Up { .. }));
+    let absent = Vec::from_iter(absent.map(|node| &*node.name));
+    if !absent.is_empty() {
+        message += &format!(". Not connected: {}", absent.join(", "));
     }
     Failure::new(exit::NO_QUORUM, message)
 }
 
 /// Describes how much longer the restart guard lasts, and what the user can do about it.
-fn cause(redlock: &Redlock, remaining: Duration) -> String {
-    let remaining = seconds(remaining);
-    format!(
-        "new, restarted or emptied nodes give no locks until {}, for another {} (restart guard), and neither do \
-         nodes after a failover{}",
-        utc(SystemTime::now() + remaining),
-        humantime::format_duration(remaining),
-        guard::current_advice(redlock)
-    )
+fn cause(redlock: &Redlock, remaining: Duration, means_to_wait: Option<&str>) -> String {
+    let advice = redlock.current_guard_advice().unwrap_or_default();
+    advice.message(remaining, means_to_wait)
 }
 
 /// Rounds up to whole seconds.

@@ -36,11 +36,11 @@ async fn run_waits_out_restart_guard_unless_limited() {
     let (code, output) = run(&testbed, &[&["--ttl", "12s", "--guard-window", "12s"]]).await;
     assert_eq!((code, output.lines().count()), (0, 1), "{output}");
     assert!(
-        output.starts_with("quorlock: waiting: new, restarted or emptied nodes"),
+        output.starts_with("quorlock: waiting: the nodes grant no locks for another "),
         "{output}"
     );
     assert!(
-        output.contains("`quorlock init`") && output.contains("?restart_guard=off"),
+        output.contains("Wait, or run `quorlock init` if all servers are new"),
         "{output}"
     );
 
@@ -54,7 +54,8 @@ async fn run_waits_out_restart_guard_unless_limited() {
         let (code, output) = run(&testbed, &[&long, limit]).await;
         assert_eq!((code, output.lines().count()), (69, 1), "{output}");
         assert!(
-            output.starts_with("quorlock: wait longer") && output.contains(" until 20"),
+            output.starts_with("quorlock: \"job\" was not locked: ")
+                && output.contains("Wait with --guard-wait 6"),
             "{output}"
         );
     }
@@ -82,7 +83,8 @@ async fn restart_from_snapshot_triggers_restart_guard() {
     let (code, output) = run(&testbed, &[&["--wait", "forever", "--guard-wait", "1s"]]).await;
     assert_eq!((code, output.lines().count()), (69, 1), "{output}");
     assert!(
-        output.starts_with("quorlock: wait longer") && output.contains("restarted"),
+        output.starts_with("quorlock: \"job\" was not locked: ")
+            && output.contains("Wait with --guard-wait 1m: earlier locks"),
         "{output}"
     );
     assert!(!output.contains("init"), "{output}");
@@ -101,7 +103,7 @@ async fn a_wait_covers_nodes_that_are_down_at_the_start() {
     ));
     let waiting = job.said().await;
     assert!(
-        waiting.contains("waiting: 127.0.0.1:") && waiting.contains("; no quorum"),
+        waiting.contains("waiting: no quorum") && waiting.contains("needed): 127.0.0.1:"),
         "{waiting}"
     );
     for node in testbed.nodes() {
@@ -174,7 +176,7 @@ async fn the_library_waits_until_the_nodes_are_ready() {
         error.contains("Redlock::ready") && !error.contains("faulty"),
         "{error}"
     );
-    assert_eq!(error.matches("grants no locks").count(), 1, "{error}");
+    assert_eq!(error.matches("no locks").count(), 1, "{error}");
 
     let redlock = builder()
         .guard_window(Duration::from_secs(4))

@@ -170,7 +170,7 @@ async fn slow_node_is_not_awaited_beside_a_guarded_majority() {
         "{said}"
     );
     let hung = testbed.nodes()[2].addr();
-    assert!(said.contains(&format!("{hung} is not connected")), "{said}");
+    assert!(said.contains(&format!("Not connected: {hung}")), "{said}");
 }
 
 async fn assert_slow_node_replaces_guarded_node(line: &str) {

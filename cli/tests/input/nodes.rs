@@ -17,7 +17,7 @@ async fn wait_for_fresh_nodes_is_reported() {
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(69), "{said}");
     assert!(
-        said.contains("new, restarted or emptied nodes give no locks until") && said.contains("--guard-wait"),
+        said.contains("the nodes grant no locks for another") && said.contains("--guard-wait"),
         "{said}"
     );
     let short = ["--ttl", "5s", "--guard-window", "5s", "--wait", "30s"];
@@ -123,7 +123,9 @@ async fn a_wrong_password_is_named_but_not_shown() {
         let output = finish(with(&[], &arguments)).await;
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(69), "{said}");
+        assert!(said.contains("the nodes refused the login: 127.0.0.1:"), "{said}");
         assert!(said.contains("authentication failed"), "{said}");
+        assert!(!said.contains("out of reach"), "{said}");
         assert!(!said.contains("wRoNg"), "{said}");
     }
     // The command does not learn the right password, either.

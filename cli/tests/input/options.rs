@@ -159,9 +159,7 @@ async fn status_reports_guarded_nodes() {
     assert_eq!(output.status.code(), Some(69), "{shown}");
     let node = testbed.nodes()[0].addr();
     assert!(
-        shown.contains(&format!(
-            "{node}: up, but was started, emptied or added to this list of nodes, or has had a failover (a client first noticed that "
-        )),
+        shown.contains(&format!("{node}: up, but grants no locks for another ")),
         "{shown}"
     );
     assert!(
@@ -191,7 +189,7 @@ async fn status_reports_guarded_nodes() {
             node["trouble"]
                 .as_str()
                 .unwrap()
-                .contains("may have forgotten locks"),
+                .ends_with("(restart guard), because of a server start, flush or failover"),
             "{node}"
         );
     }

@@ -215,7 +215,10 @@ async fn guarded_nodes_do_not_export_zero_locks() {
     })
     .await;
     let (_, page) = get(&url, "/").await;
-    assert!(page.contains(" may have forgotten locks: "), "{page}");
+    assert!(
+        page.contains("(restart guard), because of a server start"),
+        "{page}"
+    );
     held.close_input();
     held.end().await;
 }

@@ -125,15 +125,15 @@ impl<R> LockRequest<R> {
         {
             let keys = settings.has_long_keys().then(|| {
                 format!(
-                    ", and its keys block the lock for {:?} if this process crashes",
+                    ". After a crash, the lock stays blocked for {:?}",
                     settings.key_ttl
                 )
             });
             log::warn!(
                 target: "quorlock::acquire",
                 label = settings.label,
-                "a TTL of {requested:?} is shortened to the guard window of {:?}, the longest TTL that is safe if a node \
-                 restarts; the lease is renewed for as long as it is held{}",
+                "a TTL of {requested:?} is shortened to the guard window of {:?}, and the lease is renewed while it \
+                 is held{}",
                 settings.lease_ttl,
                 keys.unwrap_or_default()
             );

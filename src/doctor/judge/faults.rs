@@ -3,9 +3,12 @@
 //! The advice must be safe in a network partition: a server that looks broken from here may be cut off from a side that
 //! still grants locks.
 
+use std::time::Duration;
+
 use crate::error::missing_rule;
 use crate::node::{Advice, Fault, GuardAdvice, Permission, Unfit};
 use crate::protocol::node::fault::reason::Cause;
+use crate::protocol::node::fault::wait::{guard_pause, seconds};
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::wire::fault::ErrKind;
 use crate::redis::wire::resp::LONG_STRING;
@@ -32,19 +35,34 @@ pub(crate) fn finding(fault: &Fault, was_used: bool, prefix: &str) -> Finding {
     if let Some(advice) = permission_advice(fault, prefix) {
         return Finding::error(code(fault), seen, advice);
     }
+    let guard_advice = || {
+        GuardAdvice::of([fault], was_used, prefix)
+            .unwrap_or_default()
+            .all_remedies()
+    };
     match fault {
         Fault::Disconnected { reason } if !reason.advice().is_empty() => {
             let advice = Vec::from_iter(reason.advice().iter().map(Advice::to_string));
             Finding::error(code(fault), fault.to_reason().finding(), advice.join(". "))
         }
-        Fault::Restarted { .. } | Fault::Replaced { .. } | Fault::Unsettled { .. } | Fault::Loading => {
-            let advice = GuardAdvice::of([fault], was_used, prefix);
-            Finding::warning(
-                fault.kind(),
-                seen,
-                advice.map_or("wait".into(), |advice| advice.to_string()),
-            )
+        Fault::Restarted { ago, remaining } => {
+            let seen = format!(
+                "was started, emptied or added to this list of nodes, or has had a failover (a client first noticed \
+                 that {} ago), so it may have forgotten locks: the node grants {}",
+                seconds(*ago),
+                guard_pause(*remaining, false)
+            );
+            Finding::warning(fault.kind(), seen, guard_advice())
         }
+        Fault::Replaced { remaining } => {
+            let seen = format!(
+                "another client may rely on what was stored here before the server was restarted, emptied or \
+                 swapped for another server, as in a failover: the node grants {}",
+                guard_pause(*remaining, true)
+            );
+            Finding::warning(fault.kind(), seen, guard_advice() + long_wait_advice(*remaining))
+        }
+        Fault::Unsettled { .. } | Fault::Loading => Finding::warning(fault.kind(), seen, "wait"),
         Fault::CannotPersist => Finding::error(
             code(fault),
             seen,
@@ -57,6 +75,17 @@ pub(crate) fn finding(fault: &Fault, was_used: bool, prefix: &str) -> Finding {
             format!("{SLOW_ADVICE}. If the port is for TLS, the URL needs rediss://"),
         ),
         _ => Finding::error(code(fault), seen, advice(fault)),
+    }
+}
+
+/// Returns a further sentence if another client blocks the node for more than five minutes. That time follows
+/// from the other client's TTL, which may have been set by mistake.
+fn long_wait_advice(remaining: Duration) -> &'static str {
+    if remaining > Duration::from_secs(300) {
+        ". If that client's long TTL was a mistake, and no lock is held for that long, run \
+         `quorlock window --force 30s` for this key prefix"
+    } else {
+        ""
     }
 }
 

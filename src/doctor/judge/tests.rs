@@ -334,10 +334,20 @@ fn init_is_advised_only_if_new() {
         assert!(
             faults::finding(&fault, true, "p:")
                 .advice
-                .starts_with("wait, because")
+                .starts_with("Wait: earlier locks")
         );
         assert_eq!(advice.contains("?restart_guard=off"), may_be_new, "{advice}");
     }
+}
+
+#[test]
+fn forcing_the_window_is_advised_only_above_five_minutes() {
+    let advice = |seconds| {
+        let remaining = Duration::from_secs(seconds);
+        faults::finding(&Fault::Replaced { remaining }, true, "p:").advice
+    };
+    assert_eq!(advice(300), "Wait: earlier locks may still be held");
+    assert!(advice(301).contains("quorlock window --force"));
 }
 
 /// `docs/reference/tool/doctor.md` must list every code. The codes are collected from the source text.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::votes::causes;
+use crate::node::votes::list_faults;
 use crate::node::{Fault, GuardAdvice, NodeState};
 use crate::protocol::quorum::quorum;
 use crate::redis::admin::handle::NodeHandle;
@@ -52,8 +52,8 @@ impl Availability {
             self.has_had_quorum = true;
         } else if count - faults.len() < needed && self.has_quorum.replace(false) == Some(true) {
             // If there has never been a quorum, connecting or the restart guard has reported that.
-            let causes = causes(faults.iter().map(|(node, fault)| (&***node, fault)));
-            log::warn!(target: LOG_TARGET, "{causes}no locks are granted until {needed} of {count} nodes vote");
+            let causes = list_faults(faults.iter().map(|(node, fault)| (&***node, fault)));
+            log::warn!(target: LOG_TARGET, "no locks are granted until {needed} of {count} nodes vote: {causes}");
         }
     }
 }
@@ -80,14 +80,10 @@ fn lines(guarded: &[Guarded], was_used: bool, key_prefix: &str) -> Vec<(String, 
         let Some(last) = nodes.iter().max_by_key(|node| node.fault.gives_locks_in()) else {
             continue;
         };
-        let mut text = match &last.fault {
-            Fault::Replaced { .. } => last.fault.to_string(),
-            // These texts are written to follow a node's name.
-            fault => format!("a node {fault}"),
-        };
+        let mut text = format!("a node {}", last.fault);
         // The message about an eviction has its own advice.
         if let Some(advice) = GuardAdvice::of([&last.fault], was_used, key_prefix) {
-            text = format!("{text}; {advice}");
+            text = format!("{text}. {}", advice.all_remedies());
         }
         let names: Vec<_> = nodes.iter().map(|node| &*node.node).collect();
         lines.push((names.join(", "), text));
@@ -124,6 +120,6 @@ mod tests {
         assert!(new[0].1.contains("quorlock init") && new[0].1.contains("?restart_guard=off"));
         assert!(new[1].1.contains("noeviction") && !new[1].1.contains("init"));
         let promoted = lines(&[restarted("a"), restarted("b")], true, "app:");
-        assert!(promoted[0].1.contains("wait") && !promoted[0].1.contains("init"));
+        assert!(promoted[0].1.contains("Wait") && !promoted[0].1.contains("init"));
     }
 }

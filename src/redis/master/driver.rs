@@ -373,6 +373,9 @@ fn log(endpoint: &Endpoint, notice: Notice) {
         Notice::Closed(fault) => {
             log::debug!(target: LOG_TARGET, node, %fault, "the connection was closed, and is opened again")
         }
+        Notice::Unreachable(fault @ Fault::Auth { .. }) => {
+            log::warn!(target: LOG_TARGET, node, %fault, "node refused the login");
+        }
         Notice::Unreachable(fault) => log::warn!(target: LOG_TARGET, node, %fault, "node out of reach"),
         Notice::ReachableAgain => log::info!(target: LOG_TARGET, node, "node in reach again"),
         Notice::Unfit(fault) => endpoint.warn_once(fault.to_string(), &fault),

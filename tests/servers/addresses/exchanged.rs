@@ -55,10 +55,10 @@ async fn assert_followed(testbed: &Testbed, redlock: &Redlock, log: &Log) {
         .await;
     }
     let text = log.text();
-    assert!(
-        !text.contains("forgotten locks") && !text.contains("another list"),
-        "{text}"
-    );
+    // Only the guard of a restarted node gives its time without "at least".
+    for words in ["forgotten locks", "s (restart guard)", "another list"] {
+        assert!(!text.contains(words), "{text}");
+    }
     testbed.nodes()[1].kill().await.unwrap();
     eventually("the first name is down", async || {
         matches!(redlock.nodes()[0].state, NodeState::Down(_))

@@ -31,7 +31,7 @@ async fn outage_is_one_warning_and_its_end_one_info() {
         .map(|number| testbed.nodes()[number].addr().to_string())
         .join(", ");
     assert!(
-        error.starts_with(&format!("{addresses}: not connected")),
+        error.starts_with("\"job\" was not locked") && error.contains(&format!("{addresses}: not connected")),
         "{error}"
     );
     assert_eq!(error.matches("not connected").count(), 1, "{error}");
@@ -55,6 +55,36 @@ async fn outage_is_one_warning_and_its_end_one_info() {
     ] {
         assert_eq!(log.lines(level, words), count, "{words}: {all}");
     }
+}
+
+#[tokio::test]
+async fn a_refused_login_is_not_called_an_outage() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let (log, _guard) = Log::start();
+    let connect = async |urls: &[String]| {
+        Redlock::builder()
+            .urls(urls)
+            .connect_timeout(PATIENCE)
+            .connect()
+            .await
+    };
+    let mut urls = testbed.urls();
+    urls[0] = urls[0].replace("//", "//nobody:wrong@");
+    let _redlock = connect(&urls).await.unwrap();
+    let is_logged = async || log.lines("WARN", "node refused the login") == 1;
+    eventually("the refusal is logged", is_logged).await;
+
+    urls[1] = urls[1].replace("//", "//nobody:wrong@");
+    let error = connect(&urls).await.unwrap_err().to_string();
+    let [first, second] = [0, 1].map(|number| testbed.nodes()[number].addr());
+    assert_eq!(
+        error,
+        format!(
+            "the nodes refused the login: {first}, {second}: authentication failed (WRONGPASS). Check the user \
+             name and the password"
+        )
+    );
+    assert_eq!(log.lines("WARN", "out of reach"), 0, "{}", log.text());
 }
 
 #[tokio::test]
@@ -87,7 +117,7 @@ async fn restart_guard_is_explained_briefly() {
         "{text}"
     );
     assert!(
-        log.lines("WARN", "guard: a node was started") > 0,
+        log.lines("WARN", "guard: a node grants no locks for another") > 0,
         "{}",
         log.text()
     );

@@ -8,7 +8,7 @@ pub(crate) mod once;
 
 use std::time::Duration;
 
-use quorlock::cli::{BuilderExt, command_to_store_window};
+use quorlock::cli::BuilderExt;
 use quorlock::testbed::Testbed;
 use quorlock::{Lease, Occurrence, Redlock};
 
@@ -33,6 +33,9 @@ use crate::process::signals::Signals;
 use crate::process::systemd::{Phase, Systemd};
 use once::ScheduledRun;
 
+/// A long `--min-hold` is usually meant as a cool-down, which needs no long TTL.
+const COOL_DOWN_ADVICE: &str = "For a cool-down, use --once-for with --remember instead";
+
 pub(crate) async fn run(arguments: Run, late_files: &LateFiles, report: &Report) -> Result<End, Failure> {
     let times = Times::new(
         arguments.lock.times.ttl,
@@ -45,13 +48,10 @@ pub(crate) async fn run(arguments: Run, late_files: &LateFiles, report: &Report)
     let ttl = arguments.lock.times.ttl;
     if min_hold > ttl {
         return Err(Failure::usage(format!(
-            "--min-hold {min} is longer than --ttl {}, so a crash would end the lock earlier: use --ttl {min}. If the \
-             guard window is shorter, give every client of this key prefix QUORLOCK_GUARD_WINDOW={min}, and if the \
-             nodes store a window, also run `{store}`. For a cool-down, --once-for with --remember \
-             needs neither",
+            "--min-hold {min} is longer than --ttl {}, so a crash would end the lock earlier: use --ttl {min}. \
+             {COOL_DOWN_ADVICE}",
             humantime::format_duration(ttl),
             min = one_word(min_hold),
-            store = command_to_store_window(min_hold),
         )));
     }
     let scheduled = ScheduledRun::now(&arguments.once, arguments.lock.name.as_deref(), report)?;
@@ -198,8 +198,7 @@ async fn with_nodes(
 fn shortened_times(arguments: &Run, window: Duration) -> Result<Times, Failure> {
     if arguments.min_hold > window {
         return Err(Failure::usage(format!(
-            "--min-hold {} is longer than the guard window of {}, to which the TTL is shortened: \
-             {LONGER_WINDOW_ADVICE}. For a cool-down, --once-for with --remember needs neither",
+            "--min-hold {} is longer than the guard window of {}: {LONGER_WINDOW_ADVICE}. {COOL_DOWN_ADVICE}",
             humantime::format_duration(arguments.min_hold),
             humantime::format_duration(window),
         )));

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use quorlock::change::Step;
+use quorlock::cli::seconds;
 use quorlock::node::Reply;
 use quorlock::{LossReason, Lost, NodeVote, ReleaseOutcome};
 
@@ -177,7 +178,7 @@ impl Event<'_> {
                     format!("the lock on {resource} was already gone at its release")
                 }
                 (other, resource) => {
-                    format!("{resource}: {other}; the lock may stay blocked for up to its TTL")
+                    format!("{resource}: {other}; the lock may stay blocked for its TTL")
                 }
             },
             Event::Plan {
@@ -229,7 +230,7 @@ impl Event<'_> {
 fn expiry_suffix(remaining: Option<Duration>) -> String {
     match remaining {
         Some(remaining) if millis(remaining) > 0 => {
-            format!(" (expires in {} unless renewed)", short(remaining))
+            format!(" (expires in {} unless renewed)", seconds(remaining))
         }
         _ => String::new(),
     }
@@ -259,7 +260,7 @@ mod tests {
     fn omits_expiry_below_one_millisecond() {
         assert_eq!(
             expiry_suffix(Some(Duration::from_millis(1_500))),
-            " (expires in 1s 500ms unless renewed)"
+            " (expires in 2s unless renewed)"
         );
         for nothing in [None, Some(Duration::ZERO), Some(Duration::from_micros(900))] {
             assert_eq!(expiry_suffix(nothing), "");

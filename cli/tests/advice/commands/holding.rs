@@ -94,15 +94,12 @@ async fn advised_ttl_and_window_allow_a_long_minimum_hold() {
         text(&output.stderr).contains("--ttl is longer than the guard window")
     };
     assert!(warns(ttl).await && !warns("--ttl 30s").await);
+    let run = |options| format!("run --min-hold 90s {ttl} {options} x -- echo ran");
+    says(urls, &run(""), 2, "a longer --guard-window").await;
+    let said = says(urls, &run("--guard-window 90s"), 2, "store it with").await;
     says(urls, advised(&said), 0, "1m 30s").await;
     assert!(!warns(ttl).await);
-    says(
-        urls,
-        &format!("run --min-hold 90s {ttl} x -- echo ran"),
-        0,
-        "ran\n",
-    )
-    .await;
+    says(urls, &run(""), 0, "ran\n").await;
 }
 
 #[tokio::test]

@@ -80,9 +80,9 @@ async fn forced_window_ends_a_mistaken_wait() {
     let urls = testbed.urls();
     succeeds(&urls, "acquire --ttl 1h --guard-window 1h mistake").await;
     send(&testbed.nodes()[0], "FLUSHALL").await;
-    let (_, said) = tool(&urls, "status").await;
-    succeeds(&urls, between(&said, "that long, run `quorlock ", "`")).await;
-    let (_, said) = tool(&urls, "status").await;
+    let advised = advice(&urls, "", "replaced").await;
+    succeeds(&urls, between(&advised, "that long, run `quorlock ", "`")).await;
+    let (_, said) = tool(&urls, "doctor").await;
     assert!(!said.contains("--force") && !said.contains("59m"), "{said}");
     assert_locks(&urls, "").await;
 }

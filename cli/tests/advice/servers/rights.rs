@@ -24,10 +24,10 @@ async fn errors_and_warnings_name_what_is_missing() {
     let (testbed, urls) = one_server().await;
     let (server, urls) = (&testbed.nodes()[0], as_application(&urls));
     for (rights, before, after, missing) in [
-        ("&quorlock:* -time", "the user needs ", ";", "+time ~quorlock:*"),
-        ("~* &* -info", "the user needs ", ";", "+info"),
-        ("~* &* -get -set", "the user needs ", ";", "+get +set"),
-        ("~* &* -evalsha", "the user needs ", ";", "+evalsha"),
+        ("&quorlock:* -time", "the user needs ", "\n", "+time ~quorlock:*"),
+        ("~* &* -info", "the user needs ", "\n", "+info"),
+        ("~* &* -get -set", "the user needs ", "\n", "+get +set"),
+        ("~* &* -evalsha", "the user needs ", "\n", "+evalsha"),
         ("~* &* -pexpire", "give the user ", " (", "+pexpire"),
         ("~* &* -publish", "give the user ", ";", "+publish"),
         ("~*", "give it ", " (", "&quorlock:*"),

@@ -8,7 +8,7 @@
 #[non_exhaustive]
 pub enum Advice {
     /// Turn on [`accept_eviction`](crate::RedlockBuilder::accept_eviction).
-    #[error("accept the risk that a lock has two holders (accept_eviction, --accept-eviction)")]
+    #[error("set accept_eviction (--accept-eviction) if two holders of a lock are harmless")]
     AcceptEviction,
     /// Let this user open the server's Unix socket.
     #[error(

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::duration::seconds;
+use super::wait::seconds;
 use crate::protocol::set::agreed_view::AgreedView;
 
 /// Clients recognise a server under another address only by its incarnation, which changes when the server loses its data (M1).

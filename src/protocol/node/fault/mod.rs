@@ -3,12 +3,11 @@
 //! [`Fault`] covers failed connections, error replies, and the safety rules that exclude a node for a while. `unfit.rs`
 //! lists why a server cannot be used as a node at all. `list_conflict.rs` describes two clients that use different
 //! lists of nodes. `reason.rs` owns the causes of a failed connection, and `advice.rs` the remedies.
-//! `permission.rs` names what an ACL user lacks. `duration.rs` formats the times in messages.
+//! `permission.rs` names what an ACL user lacks. `wait.rs` has the words for the restart guard and its time.
 //!
 //! A fault is usually displayed after its node's address, so some messages begin with a verb.
 
 mod advice;
-mod duration;
 mod list_conflict;
 pub(crate) mod permission;
 pub(crate) mod reason;
@@ -17,6 +16,7 @@ mod reason_tests;
 #[cfg(test)]
 mod tests;
 mod unfit;
+pub(crate) mod wait;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +24,11 @@ use std::time::Duration;
 use crate::protocol::set::agreed_view::AgreedView;
 pub use advice::Advice;
 pub(crate) use advice::further_advice;
-use duration::seconds;
 pub use list_conflict::ListConflict;
 pub use permission::Permission;
 pub use reason::Reason;
 pub use unfit::Unfit;
+use wait::{guard_pause_with_causes, seconds};
 
 const NOT_CONNECTED: &str = "not connected";
 const CONNECTION_LOST: &str = "connection lost";
@@ -68,12 +68,7 @@ pub enum Fault {
     /// The node was recently started, emptied or added to this list of nodes, or has had a failover. It may
     /// lack the keys of locks that are still held, so it grants no locks until those have expired: see
     /// [`restart_guard`](crate::RedlockBuilder::restart_guard).
-    #[error(
-        "was started, emptied or added to this list of nodes, or has had a failover (a client first noticed that {} ago), \
-         so it may have forgotten locks: the node grants no locks for another {} (restart guard)",
-        seconds(*ago),
-        seconds(*remaining)
-    )]
+    #[error("grants {}", guard_pause_with_causes(*remaining, false))]
     Restarted {
         /// How long ago a client first detected the restart, flush, addition or failover.
         ago: Duration,
@@ -83,8 +78,8 @@ pub enum Fault {
     /// The server has evicted keys, and held locks may have been among them. See
     /// [`accept_eviction`](crate::RedlockBuilder::accept_eviction).
     #[error(
-        "has evicted keys, so it may have forgotten locks: the node grants no locks for another {}, and each further \
-         eviction restarts that wait. Give the server more memory, or set maxmemory-policy noeviction{}",
+        "has evicted keys and may have lost locks, so it grants none for another {} at least. Add memory, or set \
+         maxmemory-policy noeviction{}",
         seconds(*remaining),
         further_advice(". Or", *advice)
     )]
@@ -97,9 +92,11 @@ pub enum Fault {
     },
     /// The TTL is longer than the [guard window](crate::docs::design::glossary) that the nodes store. A restarted node waits only about
     /// that long, so it could grant the lock again while it is still held. The vote does not count.
-    #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no lease is \
-         trusted for longer: a lease that is renewed can use a shorter TTL; otherwise give every client of this key prefix a longer \
-         QUORLOCK_GUARD_WINDOW, and then run `quorlock window` with that setting", seconds(*window))]
+    #[error(
+        "the TTL is longer than the set's guard window of {}. Use a shorter TTL, or give every client of this key \
+         prefix a longer QUORLOCK_GUARD_WINDOW, and store it with `quorlock window`",
+        humantime::format_duration(*window)
+    )]
     BeyondWindow {
         /// The stored guard window.
         window: Duration,
@@ -110,8 +107,7 @@ pub enum Fault {
     OtherMemory,
     /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous data.
     /// Until that client's [registration](crate::docs::design::glossary) expires, this node neither grants nor renews locks.
-    #[error("another client may rely on what was stored here before the server was restarted, emptied or swapped for \
-         another server, as in a failover: the node grants no locks for another {} at least (restart guard){}", seconds(*remaining), long_wait_advice(*remaining))]
+    #[error("grants {}", guard_pause_with_causes(*remaining, true))]
     Replaced {
         /// The time until the other client's [registration](crate::docs::design::glossary) expires, unless that client renews it.
         remaining: Duration,
@@ -460,15 +456,5 @@ impl Fault {
                 | Fault::Server { .. }
                 | Fault::Protocol { .. }
         )
-    }
-}
-
-/// Returns extra advice if another client blocks the node for more than five minutes. That time follows from the other
-/// client's TTL, which may have been set by mistake.
-fn long_wait_advice(remaining: Duration) -> &'static str {
-    if remaining > Duration::from_secs(300) {
-        " (if that client's long TTL was a mistake, and no lock is held for that long, run `quorlock window --force 30s` for this key prefix)"
-    } else {
-        ""
     }
 }

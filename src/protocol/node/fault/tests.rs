@@ -47,15 +47,23 @@ fn an_eviction_is_not_the_restart_guard() {
 }
 
 #[test]
-fn forcing_the_window_is_advised_only_above_five_minutes() {
-    let message = |seconds| {
-        Fault::Replaced {
-            remaining: Duration::from_secs(seconds),
-        }
-        .to_string()
+fn a_wait_is_rounded_up_to_seconds() {
+    let message = |millis| {
+        let (ago, remaining) = (Duration::ZERO, Duration::from_millis(millis));
+        Fault::Restarted { ago, remaining }.to_string()
     };
-    assert!(message(300).ends_with("(restart guard)"));
-    assert!(message(301).contains("quorlock window --force"));
+    let expected =
+        "grants no locks for another 35s (restart guard), because of a server start, flush or failover";
+    assert_eq!([message(34_001), message(35_000)], [expected; 2]);
+}
+
+#[test]
+fn a_guard_that_another_client_can_extend_gives_only_its_least_time() {
+    let message = Fault::Replaced { remaining: WAIT }.to_string();
+    assert!(
+        message.contains("another 7s at least (restart guard)"),
+        "{message}"
+    );
 }
 
 #[test]
