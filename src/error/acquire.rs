@@ -53,12 +53,8 @@ pub enum AcquireError {
     },
     /// A quorum of nodes answered, but their votes stayed split beyond the call's limit. The lock may be free, so work that
     /// must be done needs a retry. The usual cause is a node that is down, together with a key that a dead client has left on
-    /// another node. That key expires within its TTL.
-    #[error(
-        "{resource:?} was not locked, and may be free: the votes stayed split, so that nobody has a quorum of the nodes \
-         that answer ({}); try again: {votes}",
-        describe_attempts(*.attempts, *.waited)
-    )]
+    /// another node. A rolling restart can leave such keys, too. They expire within their TTL.
+    #[error("{}", describe_split(.resource, *.attempts, *.waited, .votes))]
     #[non_exhaustive]
     Undecided {
         /// The requested resource.
@@ -284,6 +280,25 @@ fn describe_no_quorum(resource: &str, attempts: u32, waited: Duration, votes: &V
         causes.push(list_faults(others.into_iter()));
     }
     format!("{resource:?} was not locked: {}", causes.join(". "))
+}
+
+fn describe_split(resource: &str, attempts: u32, waited: Duration, votes: &Votes) -> String {
+    let (cause, advice) = if votes.are_split_by_stale_keys() {
+        (
+            "because earlier holders have left keys",
+            "see `quorlock show`, and if their work has ended, use `quorlock break --owner`",
+        )
+    } else {
+        (
+            "so that nobody has a quorum of the nodes that answer",
+            "try again",
+        )
+    };
+    let attempts = describe_attempts(attempts, waited);
+    format!(
+        "{resource:?} was not locked, and may be free: the votes stayed split, {cause} ({attempts}); \
+         {advice}: {votes}"
+    )
 }
 
 pub(super) fn by_holder(holder: &Option<Holder>) -> String {

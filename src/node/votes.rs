@@ -31,6 +31,8 @@ struct Details {
     guard: Option<GuardCase>,
     /// Whether the call's time ended while it was queued behind its own client. `AcquireError::Held` cannot get a field for this.
     timed_out_in_queue: bool,
+    /// Whether old, long keys have split the vote, so that a retry will not help soon.
+    split_by_stale_keys: bool,
 }
 
 /// Decides what an error advises about nodes in their restart guard.
@@ -79,6 +81,7 @@ impl Votes {
                 refusal_reason: None,
                 guard: None,
                 timed_out_in_queue: false,
+                split_by_stale_keys: false,
             }),
         }
     }
@@ -89,6 +92,14 @@ impl Votes {
 
     pub(crate) fn set_timed_out_in_queue(&mut self, timed_out: bool) {
         self.details.timed_out_in_queue = timed_out;
+    }
+
+    pub(crate) fn set_split_by_stale_keys(&mut self, is_split: bool) {
+        self.details.split_by_stale_keys = is_split;
+    }
+
+    pub(crate) fn are_split_by_stale_keys(&self) -> bool {
+        self.details.split_by_stale_keys
     }
 
     pub(crate) fn timed_out_in_queue(&self) -> bool {

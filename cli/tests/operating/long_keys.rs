@@ -7,7 +7,7 @@ use quorlock::testbed::{Data, TestNode, Testbed};
 use quorlock::{Lease, Redlock, ReleaseOutcome};
 use serde_json::json;
 
-use crate::support::{Running, ends, json, on_all, spread, with};
+use crate::support::{AWAIT_ALL_NODES, Running, ends, json, on_all, spread, with};
 use crate::{one_node, testbed};
 
 /// The owner tokens of three clients that ended years ago.
@@ -204,4 +204,30 @@ async fn break_of_a_stale_key_still_reports_the_present_holder() {
     }
     let line = format!("break job --now --owner {}", OLD_OWNERS[0]);
     ends(&testbed.urls(), &line, 75).await;
+}
+
+#[tokio::test]
+async fn a_split_vote_names_break_only_if_its_keys_are_old_and_long() {
+    let testbed = testbed().await;
+    let (urls, nodes) = (&testbed.urls(), testbed.nodes());
+    let (_redlock, lease) = long_lease(&testbed, "another").await;
+    let recent = lease.owner().value();
+    for (name, second_owner, seconds, names_break) in [
+        ("stale", OLD_OWNERS[1], "600", true),
+        ("short", OLD_OWNERS[1], "30", false),
+        ("recent", &recent, "600", false),
+    ] {
+        set_on(&nodes[0], name, OLD_OWNERS[0], "600").await;
+        set_on(&nodes[1], name, second_owner, seconds).await;
+        let said = ends(
+            urls,
+            &format!("run {AWAIT_ALL_NODES} --no-wait {name} -- true"),
+            69,
+        )
+        .await;
+        assert!(said.contains("the votes stayed split"), "{said}");
+        let advice = ["`quorlock show`", "`quorlock break --owner`", "try again"];
+        let expected = [names_break, names_break, !names_break];
+        assert_eq!(advice.map(|words| said.contains(words)), expected, "{said}");
+    }
 }

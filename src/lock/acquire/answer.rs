@@ -1,19 +1,20 @@
 //! Chooses the error of a call that has given up, and logs each call's outcome.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::{AcquireCall, LOG_TARGET};
 use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{HoldersSeen, Ticket};
-use crate::node::votes::GuardCase;
-use crate::node::{Holder, OwnerToken};
+use crate::node::votes::{GuardCase, Votes};
+use crate::node::{Holder, OwnerToken, Reply};
+use crate::options::DEFAULT_GUARD_WINDOW;
 use crate::protocol::group::RefusalReason;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans::Span;
-use crate::sys::{log, millis};
+use crate::sys::{host, log, millis};
 
 /// All that the caller's error depends on, beside the last failure.
 struct FailedCall {
@@ -26,6 +27,9 @@ struct FailedCall {
     guard_case: GuardCase,
     /// Whether the call has waited in the local queue until its time limit.
     has_timed_out: bool,
+    /// The guard window.
+    window: Duration,
+    now: SystemTime,
 }
 
 impl AcquireCall {
@@ -45,6 +49,8 @@ impl AcquireCall {
             has_timed_out: ticket.is_some()
                 && retry.deadline.has_reached_limit()
                 && !retry.deadline.within().is_zero(),
+            window: self.settings.guard.unwrap_or(DEFAULT_GUARD_WINDOW),
+            now: host::wall_time(),
         };
         choose_error(call, failure, |token| self.holder(token))
     }
@@ -133,6 +139,9 @@ fn choose_error(
             }
         }
         FailureKind::Split | FailureKind::Undecided | FailureKind::BlockedByOwnKeys => {
+            // This client deletes its own keys without an operator.
+            let is_stale = is_split_by_stale_keys(&votes, call.window, call.now);
+            votes.set_split_by_stale_keys(is_stale && kind != FailureKind::BlockedByOwnKeys);
             AcquireError::Undecided {
                 resource,
                 attempts,
@@ -153,6 +162,28 @@ fn choose_error(
             votes,
         },
     }
+}
+
+/// Returns whether the nodes that have replied are no quorum without those that have stale keys. A key is
+/// stale if it outlasts the guard window, and is older than that window, so that it belongs to no attempt in
+/// progress.
+fn is_split_by_stale_keys(votes: &Votes, window: Duration, now: SystemTime) -> bool {
+    let is_stale = |reply: &&Reply| match reply {
+        Reply::Held {
+            holder: Some(owner),
+            remaining,
+        } if owner.is_from_quorlock() => {
+            let age = owner.began().and_then(|began| now.duration_since(began).ok());
+            age > Some(window) && remaining.is_none_or(|remaining| remaining > window)
+        }
+        _ => false,
+    };
+    let replies = votes
+        .of_members()
+        .iter()
+        .filter_map(|vote| vote.answer.as_ref()?.as_ref().ok());
+    let stale = replies.clone().filter(is_stale).count();
+    stale > 0 && replies.count() - stale < votes.quorum()
 }
 
 /// Logs and counts the outcome of an acquire. Call it in the acquire's `span`. If that span is disabled, the current span is the
@@ -190,8 +221,8 @@ pub(super) fn log_failure(span: &Span, error: &AcquireError) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::votes::{NodeVote, Votes};
-    use crate::node::{Fault, ListConflict, Reply};
+    use crate::node::votes::NodeVote;
+    use crate::node::{Fault, ListConflict};
 
     fn call() -> FailedCall {
         FailedCall {
@@ -201,6 +232,8 @@ mod tests {
             last_sent: None,
             holders_seen: HoldersSeen::default(),
             has_timed_out: false,
+            window: DEFAULT_GUARD_WINDOW,
+            now: SystemTime::UNIX_EPOCH,
             guard_case: GuardCase::MayBeNew {
                 key_prefix: "app:".into(),
             },
