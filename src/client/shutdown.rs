@@ -58,7 +58,7 @@ impl NotDrained {
             names.push(format!("and {} more", resources.len() - names.len()));
         }
         let advice = if self.has_owners {
-            "End their work first, which frees them"
+            "End their work and drop their leases first, to free them"
         } else {
             "Call drain before the runtime ends"
         };

@@ -106,7 +106,7 @@ async fn check_window(redlock: &Redlock, arguments: &Acquire) -> Result<(), Fail
         None => (
             "the",
             format!(
-                "give this lock a new --key-prefix on all hosts together, and every client of it {setting}"
+                "move the lock to a new --key-prefix on all hosts at once, and give every client there {setting}"
             ),
         ),
     };

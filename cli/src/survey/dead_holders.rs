@@ -80,8 +80,8 @@ impl<'a> DeadHolders<'a> {
             None => ". Without your clients' --guard-window, a minimum hold can look the same",
         };
         format!(
-            "a holder without heartbeats may be cut off, and still work: if its work has ended, free the \
-             lock with `quorlock break --owner`{doubt}"
+            "a holder without heartbeats may only have lost its network, and may still be working. If its work has \
+             ended, free the lock with `quorlock break --owner` and the token that `quorlock show` prints{doubt}"
         )
     }
 }

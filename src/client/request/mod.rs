@@ -123,19 +123,17 @@ impl<R> LockRequest<R> {
             && !self.has_chosen_time_to_block(requested)
             && self.redlock.context.history().mark_shortened(settings.label)
         {
-            let keys = settings.has_long_keys().then(|| {
-                format!(
-                    ". After a crash, the lock stays blocked for {:?}",
-                    settings.key_ttl
-                )
-            });
+            let effect = if settings.has_long_keys() {
+                let time = settings.key_ttl;
+                format!(" only for the lease, which is renewed. The keys get {time:?}, so a crash blocks the lock for that long")
+            } else {
+                ", and the lease is renewed while it is held".to_owned()
+            };
             log::warn!(
                 target: "quorlock::acquire",
                 label = settings.label,
-                "a TTL of {requested:?} is shortened to the guard window of {:?}, and the lease is renewed while it \
-                 is held{}",
-                settings.lease_ttl,
-                keys.unwrap_or_default()
+                "a TTL of {requested:?} is shortened to the guard window of {:?}{effect}",
+                settings.lease_ttl
             );
         }
         Ok(settings)
