@@ -125,7 +125,7 @@ impl Election {
     pub(crate) async fn campaign_for_lease(&self) -> Result<(Lease, FencingToken), AcquireError> {
         let mut has_warned = false;
         loop {
-            match self.request.acquire_unscoped(Instant::now()).await {
+            match self.request.acquire_unscoped(Instant::now(), None).await {
                 Ok(lease) => {
                     if let Some(term) = lease.begin_term() {
                         return Ok((lease, term));

@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::{BoxFuture, FutureExt};
@@ -14,7 +15,7 @@ use crate::lock::inspect::WaitOutcome;
 use crate::lock::lease::once::refused::MarkReader;
 use crate::lock::lease::scoped::{HasFailed, LossCheck, UnitOutput, run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
-use crate::lock::waiting::outage_limit;
+use crate::lock::waiting::{EarlyExit, outage_limit};
 use crate::options::{self, ConfigError};
 use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
@@ -22,8 +23,19 @@ use crate::schedule::period::Period;
 use crate::sys::coop::{cooperative, cooperative_if};
 use crate::sys::log;
 use crate::sys::mutex::lock;
+use crate::sys::timer::sleep_until;
 
 const LOG_TARGET: &str = module_path!();
+/// How long a call for work that is done once waits behind a rival, before it reads the completion mark (L5). A
+/// shorter wait normally ends with the lock, and the holder reads the mark anyway.
+const EARLY_READ_DELAY: Duration = Duration::from_millis(50);
+
+/// How the wait of a call for work that is done once has ended.
+enum LeaseOrDone {
+    Lease(Lease),
+    /// A read without the lock has found the work done, with these doubts about the period.
+    Done(Vec<Doubt>),
+}
 
 /// # Acquiring a lock
 impl LockRequest<One> {
@@ -51,10 +63,14 @@ impl LockRequest<One> {
 
     /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
     #[inline(never)]
-    pub(crate) fn acquire_unscoped(&self, started: Instant) -> BoxFuture<'_, Result<Lease, AcquireError>> {
+    pub(crate) fn acquire_unscoped(
+        &self,
+        started: Instant,
+        early_exit: Option<Arc<EarlyExit>>,
+    ) -> BoxFuture<'_, Result<Lease, AcquireError>> {
         Box::pin(cooperative_if(
             Result::is_err,
-            Acquiring::Unscoped(self.clone(), started),
+            Acquiring::Unscoped(self.clone(), started, early_exit),
         ))
     }
 
@@ -250,8 +266,9 @@ impl LockRequest<One> {
     /// and marks the period as done if `work` returns `Ok`. During an outage, the read and the write of that mark are each repeated for up to
     /// ten seconds.
     ///
-    /// If the lock is still held when the wait ends, the call reads the mark without the lock, for a second at most. It returns `None` if
-    /// the work is done, and fails with [`AcquireError::Held`] otherwise.
+    /// Callers of finished work do not wait for each other: a call that has waited for 50 ms behind another reads the mark without the
+    /// lock, and returns `None` if the work is done. If the lock is still held when the wait ends, the call reads the mark again, for a
+    /// second at most. It fails with [`AcquireError::Held`] unless the work is done by then.
     ///
     /// Periods are counted from 1970, in UTC: see [`Period`]. Use the same length for a resource everywhere. The work runs again if it
     /// fails, if the lease is lost, or if the nodes lose their data. [`min_hold`](Self::min_hold) applies only if the work runs. The
@@ -380,16 +397,14 @@ impl LockRequest<One> {
             // Apply the minimum hold only once the work is known to run. If the work is already done, the lock is released
             // at once.
             let min_hold = std::mem::take(&mut self.options.min_hold);
-            let lease = match self.acquire_unscoped(started).await {
-                Ok(lease) => lease,
-                Err(error) if error.is_held() => {
-                    let doubts = self.find_done(occurrence, now).await.ok_or(error)?;
+            let lease = match self.acquire_unless_done(occurrence, started, now).await? {
+                LeaseOrDone::Lease(lease) => lease,
+                LeaseOrDone::Done(doubts) => {
                     if is_current {
                         self.warn_of(doubts, occurrence, now);
                     }
                     return Ok(None);
                 }
-                Err(error) => return Err(RunError::Acquire(error)),
             };
             let due = async {
                 let standing = lease
@@ -420,6 +435,41 @@ impl LockRequest<One> {
             let _ = lease.release().await;
             is_due.map(|_| None)
         }))
+    }
+
+    /// Acquires the lock, unless a read behind a rival finds the work done (L5). The call began at `started`, which
+    /// was `wall_time` by this host's clock.
+    async fn acquire_unless_done(
+        &self,
+        occurrence: &Occurrence,
+        started: Instant,
+        wall_time: SystemTime,
+    ) -> Result<LeaseOrDone, AcquireError> {
+        let early_exit = Arc::new(EarlyExit::default());
+        let mut acquiring = self.acquire_unscoped(started, Some(early_exit.clone()));
+        let early_read = async {
+            early_exit.contended.notified().await;
+            sleep_until(&self.redlock.context.runtime, Instant::now() + EARLY_READ_DELAY).await;
+            // Boxed, because few calls get this far.
+            Box::pin(self.find_done(occurrence, wall_time)).await
+        };
+        let (outcome, done) = tokio::select! {
+            biased;
+            outcome = &mut acquiring => (outcome, None),
+            Some(doubts) = early_read => {
+                early_exit.requested.cancel();
+                (acquiring.await, Some(doubts))
+            }
+        };
+        match (outcome, done) {
+            (Ok(lease), _) => Ok(LeaseOrDone::Lease(lease)),
+            (Err(_), Some(doubts)) => Ok(LeaseOrDone::Done(doubts)),
+            (Err(error), None) if error.is_held() => {
+                let doubts = self.find_done(occurrence, wall_time).await.ok_or(error)?;
+                Ok(LeaseOrDone::Done(doubts))
+            }
+            (Err(error), None) => Err(error),
+        }
     }
 
     /// Reads the completion mark without the lock. Returns `None` unless the work is known to be done, and otherwise the doubts about a

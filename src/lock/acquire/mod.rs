@@ -123,6 +123,9 @@ impl AcquireCall {
     fn contended(&mut self) {
         if self.retry.mark_contended() {
             metrics::contended(self.settings.label);
+            if let Some(early_exit) = &self.retry.early_exit {
+                early_exit.contended.notify_one();
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{AttemptPlan, RefusedAttempt, Ticket};
+use crate::node::votes::{NodeVote, Votes};
 use crate::node::{QueueChange, Reply};
 use crate::protocol::group::{Kind, RefusalReason};
 use crate::protocol::quorum::Vote;
@@ -71,7 +72,7 @@ impl AcquireCall {
         self.fit_to_settings(plan)
     }
 
-    /// Waits until the queue allows an attempt, or the time is up.
+    /// Waits until the queue allows an attempt, the time is up, or the caller no longer needs the lock.
     pub(super) async fn wait_in_queue(&mut self, waiter: &mut WaitState) -> Next {
         let Some(ticket) = &waiter.ticket else {
             return self.join_queue(waiter);
@@ -79,7 +80,16 @@ impl AcquireCall {
         waiter
             .gauge
             .get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
-        let Some(plan) = ticket.wait_until_due(self.retry.deadline.limit()).await else {
+        let until_due = || ticket.wait_until_due(self.retry.deadline.limit());
+        let plan = match &self.retry.early_exit {
+            None => until_due().await,
+            // Boxed, so that the futures of other waiters are small.
+            Some(early_exit) => match Box::pin(early_exit.requested.run_until_cancelled(until_due())).await {
+                Some(plan) => plan,
+                None => return Next::GiveUp(Box::new(self.held_without_asking())),
+            },
+        };
+        let Some(plan) = plan else {
             // Boxed, so that a waiter's future is small.
             return Box::pin(self.end_wait(ticket)).await;
         };
@@ -90,6 +100,15 @@ impl AcquireCall {
             self.retry.reset_backoff();
         }
         self.fit_to_settings(plan)
+    }
+
+    fn held_without_asking(&self) -> AttemptFailure {
+        let nodes = self.context.nodes();
+        let votes = nodes.iter().map(|node| NodeVote {
+            node: node.name().clone(),
+            answer: None,
+        });
+        AttemptFailure::after(FailureKind::Held, Votes::of_lists(votes.collect(), nodes.lists()))
     }
 
     /// Ends a wait whose time is up, with a recent failure of the queue or with an attempt of its own.

@@ -33,5 +33,5 @@ mod ticket;
 pub(crate) use id::QueueId;
 pub(crate) use queue::{AttemptPlan, NodeMessage, RefusedAttempt, TICK};
 pub(crate) use registry::LocalQueues;
-pub(crate) use retry::{Retry, outage_limit};
+pub(crate) use retry::{EarlyExit, Retry, outage_limit};
 pub(crate) use ticket::{HoldersSeen, Ticket};

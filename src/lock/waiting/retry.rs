@@ -1,8 +1,11 @@
 //! When to try again, and when to give up (W4).
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::lock::deadline::Deadline;
 use crate::lock::failure::FailureKind;
@@ -37,6 +40,18 @@ pub(crate) struct Delays {
     pub(crate) longest: Duration,
 }
 
+/// Lets a caller end its acquire's wait, if it finds that it no longer needs the lock (L5).
+///
+/// Dropping the acquire would abandon an attempt in flight, and the queue would take the caller for one that has
+/// timed out (O7).
+#[derive(Default)]
+pub(crate) struct EarlyExit {
+    /// The acquire has met a holder or another waiter.
+    pub(crate) contended: Notify,
+    /// The acquire is to fail as held, instead of waiting for its next attempt.
+    pub(crate) requested: CancellationToken,
+}
+
 /// The attempts of one acquire.
 #[derive(Clone)]
 pub(crate) struct Retry {
@@ -45,6 +60,7 @@ pub(crate) struct Retry {
     pub(crate) head_start: Duration,
     /// Set while a multi-lock waits with some of its resources, which a longer wait would keep unused (W1).
     pub(crate) holds_other_locks: bool,
+    pub(crate) early_exit: Option<Arc<EarlyExit>>,
     attempts: u32,
     /// Failed attempts since the last reset of the backoff.
     failures: u32,
@@ -72,6 +88,7 @@ impl Retry {
             rivals: Rivals::default(),
             head_start,
             holds_other_locks: false,
+            early_exit: None,
             attempts: 0,
             failures: 0,
             outage_limit,

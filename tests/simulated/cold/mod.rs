@@ -21,6 +21,7 @@
 //! | `passing_states.rs` | a scenario in which a client connects during a failover or a setup |
 //! | `names.rs` | a scenario and directed runs in which a host name has several addresses |
 //! | `long_keys.rs` | a scenario with one holder, whose TTL exceeds the guard window, and one fault |
+//! | `finished_work.rs` | a scenario and directed runs with many callers of work that is done once |
 //! | `gate.rs` | stalls a client's runtime |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
@@ -61,6 +62,7 @@ mod discovery;
 mod distant;
 mod evictions;
 mod faults;
+mod finished_work;
 mod first_call;
 mod frozen_reads;
 mod gate;

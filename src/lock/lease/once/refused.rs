@@ -1,4 +1,4 @@
-//! Reads a completion mark for a call that was refused the lock (L5, D3).
+//! Reads a completion mark for a call that waits for the lock, or was refused it (L5, D3).
 //!
 //! Callers of a finished job take the lock only to read its mark, and so refuse each other. A mark on any node proves that the work is
 //! done, so a refused caller may skip the work, too. A missing mark proves nothing, because the holder may be about to set it.
@@ -25,7 +25,7 @@ pub(crate) struct MarkReader<'a> {
     context: &'a Context,
     key: Arc<str>,
     request_timeout: Duration,
-    /// All reads share this deadline, because they delay a call whose own limit has passed.
+    /// All reads share this deadline, because they may delay a call whose own limit has passed.
     deadline: Instant,
 }
 

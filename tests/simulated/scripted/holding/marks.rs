@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorlock::simulation::{Action, Fault, Reply};
 use quorlock::{DoneMark, Occurrence, Redlock, RunError, Standing};
 use tokio::time::{Instant, sleep};
@@ -16,6 +17,12 @@ use crate::scripted::waiting::crowd;
 const DONE: Reply = Reply::Mark {
     mark: Some(DoneMark {
         end_ms: 999,
+        length_ms: 3_600_000,
+    }),
+};
+const LAST_ATTEMPT: Reply = Reply::Mark {
+    mark: Some(DoneMark {
+        end_ms: 1,
         length_ms: 3_600_000,
     }),
 };
@@ -268,13 +275,7 @@ async fn a_refused_job_is_skipped_as_soon_as_one_node_has_its_mark() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_job_is_held_unless_a_mark_says_done() {
-    let last_attempt = Reply::Mark {
-        mark: Some(DoneMark {
-            end_ms: 1,
-            length_ms: 3_600_000,
-        }),
-    };
-    for answer in [Ok(Reply::Foreign), Ok(Reply::Missing), Ok(last_attempt), down()] {
+    for answer in [Ok(Reply::Foreign), Ok(Reply::Missing), Ok(LAST_ATTEMPT), down()] {
         let plans = [(); 3].map(|()| at_once(answer.clone()));
         assert_eq!(
             run_refused_job(ms(500), plans).await,
@@ -305,4 +306,65 @@ async fn a_job_that_gets_its_lock_reads_its_mark_once() {
     });
     assert_eq!(run_job(&redlock(&nodes, seeded()), monday()).await, ("ran", 0));
     assert_eq!(reads.load(Relaxed), 3);
+}
+
+/// Runs `calls` jobs at once, which wait for five seconds behind a holder. The nodes give this answer to reads of the
+/// mark. Returns how each job has ended and after how many milliseconds, and how many reads one node has got.
+async fn run_waiting_jobs(calls: usize, answer: Answer) -> (Vec<(&'static str, u128)>, usize) {
+    let reads = Arc::new(AtomicUsize::new(0));
+    let counted = reads.clone();
+    let nodes = scripted_nodes(3, move |node, action| match action {
+        Action::Acquire { .. } => at_once(Ok(REFUSED)),
+        Action::Mark { set } => {
+            assert_eq!(set, None, "only a holder writes");
+            counted.fetch_add(usize::from(node == 0), Relaxed);
+            at_once(answer.clone())
+        }
+        _ => at_once(Ok(yes(action))),
+    });
+    let (redlock, started) = (redlock(&nodes, seeded()), Instant::now());
+    let job = async |_| {
+        let request = redlock.lock("job").within(ms(5_000));
+        let job = request.run_once(monday().attempts(NonZeroU8::MIN), async |_| Ok::<_, RunError>(()));
+        (outcome_of(job.await), started.elapsed().as_millis())
+    };
+    (join_all((0..calls).map(job)).await, reads.load(Relaxed))
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_jobs_are_skipped_after_50_ms_if_the_work_is_done() {
+    assert_eq!(
+        run_waiting_jobs(20, Ok(DONE)).await,
+        (vec![("skipped", 50); 20], 20)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_jobs_read_the_mark_once_early_and_once_at_their_limit() {
+    for answer in [Ok(Reply::Foreign), Ok(Reply::Missing), Ok(LAST_ATTEMPT), down()] {
+        assert_eq!(
+            run_waiting_jobs(20, answer.clone()).await,
+            (vec![("held", 5_000); 20], 2 * 20),
+            "{answer:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_job_without_a_rival_takes_the_lock_and_copies_the_mark() {
+    let writes = Arc::new(AtomicUsize::new(0));
+    let counted = writes.clone();
+    let nodes = scripted_nodes(3, move |node, action| {
+        counted.fetch_add(usize::from(is_write(action)), Relaxed);
+        match action {
+            Action::Acquire { .. } => Plan::Answer(ms(2_000), Ok(yes(action))),
+            _ if is_read(action) && node == 0 => at_once(Ok(DONE)),
+            _ => at_once(Ok(yes(action))),
+        }
+    });
+    assert_eq!(
+        run_job(&redlock(&nodes, seeded()), monday()).await,
+        ("skipped", 2)
+    );
+    assert_eq!(writes.load(Relaxed), 3);
 }
