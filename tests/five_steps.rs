@@ -31,8 +31,6 @@ async fn step_1_set_nx_px_goes_to_all_nodes_in_parallel() {
 #[tokio::test]
 async fn step_2_a_node_gets_a_tenth_of_the_ttl_to_answer() {
     let (testbed, client) = five_masters().await;
-    // A client closes a silent connection after the longest timeout that it has used. That must not coincide with the timeout below.
-    let _longer = client.lock("other").await.unwrap();
     for node in &testbed.nodes()[..3] {
         node.stop().unwrap();
     }

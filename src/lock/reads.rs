@@ -233,13 +233,14 @@ impl<'a, T: Send + 'a> Reads<'a, T> {
             let sent = context.clock.now();
             let time_left = || limit.saturating_sub(context.clock.now().since(sent));
             let result = match admitted {
-                Ok(limit) => {
-                    timeout(&context.runtime, limit, read(node))
-                        .await
-                        .unwrap_or(Err(Fault::Timeout {
-                            after: source.timeout,
-                        }))
-                }
+                Ok(limit) => timeout(&context.runtime, limit, read(node))
+                    .await
+                    .unwrap_or(Err(Fault::Timeout {
+                        after: source.timeout,
+                    }))
+                    .map_err(|fault| {
+                        fault.or_timeout(source.timeout.saturating_sub(time_left()), source.timeout)
+                    }),
                 Err(shed) => Err(shed),
             };
             let mut time_for_retry = None;

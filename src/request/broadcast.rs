@@ -272,6 +272,7 @@ impl Responder {
             tracked.extension_answered(self.node, *outcome);
         }
         if !self.is_abandoned() {
+            let answer = answer.map_err(|fault| fault.or_timeout(self.made.elapsed(), self.timeout));
             self.broadcast.deliver(self.number, answer);
         }
     }

@@ -2,13 +2,15 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::join_all;
+use quorlock::node::Fault;
 use quorlock::{LockRequest, Redlock};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::latency::Latency;
 use super::plan::Plan;
@@ -124,6 +126,43 @@ fn a_call_does_not_wait_for_a_server_that_is_known_to_hang() {
         world.pass(40_000);
         assert!(world.ledger.borrow().has("done"));
     }
+}
+
+/// The client gives up a silent connection just when its request times out. A busy caller notices both together.
+#[test]
+fn a_request_to_a_hung_server_reports_its_timeout_however_late_the_caller_runs() {
+    // The timeout of a read, and of an acquire with the TTL below.
+    const TIMEOUT: u64 = 2_000;
+    let faults = Rc::new(RefCell::new(Vec::new()));
+    for (is_read, lateness) in [(false, 0), (false, 100), (true, 0), (true, 100)] {
+        let mut world = World::new(Rng::with_seed(0), Plan::without_faults(1, 30_000), Rc::default());
+        world.settle();
+        let (hangs_at, faults) = (world.now + CONNECTED, faults.clone());
+        world.start(&[0], async move |host, builder| {
+            let redlock = builder.ttl(ms(10 * TIMEOUT)).connect().await.unwrap();
+            let _ = redlock.lock("earlier").await.unwrap().release().await;
+            sleep_until(&host, hangs_at).await;
+            let mut call = pin!(async {
+                if is_read {
+                    redlock.inspect("job").await.unwrap().nodes.remove(0).key.err()
+                } else {
+                    let error = redlock.lock("job").try_acquire().await.unwrap_err();
+                    error.votes()?.iter().next()?.answer.clone()?.err()
+                }
+            });
+            assert!(timeout(ms(TIMEOUT - 10), &mut call).await.is_err());
+            sleep(ms(10 + lateness)).await;
+            let fault = call.await;
+            faults.borrow_mut().push(fault);
+        });
+        world.pass(CONNECTED);
+        world.nodes[0].is_hung = true;
+        world.pass(10_000);
+    }
+    assert_eq!(
+        faults.take(),
+        vec![Some(Fault::Timeout { after: ms(TIMEOUT) }); 4]
+    );
 }
 
 #[test]

@@ -7,6 +7,7 @@ use core::net::SocketAddr;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Advice, Fault};
 use crate::protocol::set::poll::Master;
@@ -142,6 +143,16 @@ impl Reason {
         Reason::new(finding, causes.copied().collect(), self.advice().to_vec())
     }
 
+    /// Describes a connection that was lost for this reason. After a silence, the words "connection lost" would make
+    /// the user look for a fault in the network.
+    pub(super) fn describe_loss(&self) -> Reason {
+        if self.causes().contains(&Cause::Silence) {
+            self.clone()
+        } else {
+            self.after(super::CONNECTION_LOST)
+        }
+    }
+
     /// Adds a further finding and advice, which void the [exclusive](Cause::is_exclusive) causes.
     pub(crate) fn followed_by(&self, further: &str, advice: &[Advice]) -> Reason {
         let is_kept = |cause: &Cause| !cause.is_exclusive() && *cause != Cause::SlotMoving;
@@ -214,7 +225,7 @@ impl Fault {
     pub(crate) fn to_reason(&self) -> Reason {
         match self {
             Fault::Disconnected { reason } => reason.after(super::NOT_CONNECTED),
-            Fault::ConnectionLost { reason } => reason.after(super::CONNECTION_LOST),
+            Fault::ConnectionLost { reason } => reason.describe_loss(),
             other => other.to_string().into(),
         }
     }
@@ -251,6 +262,36 @@ impl Fault {
             [Cause::Silence, Cause::SlowReply],
             "no answer for too long",
         ))
+    }
+
+    /// Returns the fault of a request that was in flight when this client ended the connection for `reason`.
+    pub(crate) fn given_up(reason: &Reason) -> Fault {
+        const GIVEN_UP: &str = "given up by this client";
+        if !reason.causes().contains(&Cause::Silence) {
+            return Fault::connection_lost(reason.after(GIVEN_UP));
+        }
+        let finding = format!("{}, so the connection was {GIVEN_UP}", reason.finding());
+        Fault::connection_lost(Reason::new(
+            finding,
+            reason.causes().to_vec(),
+            reason.advice().to_vec(),
+        ))
+    }
+
+    /// Returns the timeout instead of this fault, if the request's connection was given up for its silence, and the
+    /// request has `waited` for its whole `timeout`.
+    ///
+    /// The client gives up a silent connection after its longest request timeout (T4), so both timers are often due
+    /// together. The answer must not depend on which of them is noticed first.
+    pub(crate) fn or_timeout(self, waited: Duration, timeout: Duration) -> Fault {
+        match &self {
+            Fault::ConnectionLost { reason }
+                if waited >= timeout && reason.causes().contains(&Cause::Silence) =>
+            {
+                Fault::Timeout { after: timeout }
+            }
+            _ => self,
+        }
     }
 
     /// A Unix socket that this user may not open.

@@ -275,9 +275,7 @@ impl Pipeline {
 fn fault_of_lost_request(cause: &Fault, is_broken: bool) -> Fault {
     match cause {
         Fault::Protocol { .. } | Fault::NoMember => cause.clone(),
-        Fault::Disconnected { reason } if !is_broken => {
-            Fault::connection_lost(reason.after("given up by this client"))
-        }
+        Fault::Disconnected { reason } if !is_broken => Fault::given_up(reason),
         _ => Fault::connection_lost("closed before the answer"),
     }
 }
