@@ -76,6 +76,8 @@ pub(crate) struct Verdict {
     partitions: usize,
     /// How many partitions have no quorum now.
     unready_partitions: usize,
+    /// How many partitions have a node that grants no locks, and would lose their quorum with one more such node.
+    partitions_at_risk: usize,
     up: usize,
     /// How many nodes can grant locks now.
     pub(crate) ready: usize,
@@ -85,10 +87,8 @@ pub(crate) struct Verdict {
 
 impl Verdict {
     pub(crate) fn of(lines: &[Line]) -> Verdict {
-        let times: Vec<Option<Duration>> = lines
-            .chunk_by(|one, other| one.partition == other.partition)
-            .map(time_until_quorum)
-            .collect();
+        let partitions = lines.chunk_by(|one, other| one.partition == other.partition);
+        let times: Vec<Option<Duration>> = partitions.clone().map(time_until_quorum).collect();
         // Each partition needs its own quorum, so take the longest wait. If any partition will not reach a quorum, the result is
         // `None`.
         let longest = times.iter().copied().reduce(|one, other| Some(one?.max(other?)));
@@ -96,12 +96,9 @@ impl Verdict {
             quorum: nodes::quorum(lines.len() / times.len().max(1)),
             partitions: times.len(),
             unready_partitions: times.iter().filter(|time| **time != Some(Duration::ZERO)).count(),
+            partitions_at_risk: partitions.filter(|lines| has_used_up_spare_nodes(lines)).count(),
             up: lines.iter().filter(|line| line.up).count(),
-            ready: lines
-                .iter()
-                .filter_map(Line::ready_in)
-                .filter(Duration::is_zero)
-                .count(),
+            ready: count_ready(lines),
             quorum_in: longest.flatten(),
         }
     }
@@ -153,6 +150,27 @@ impl Verdict {
         }
     }
 
+    /// Returns the verdict for a person: as [`words`](Self::words), with a warning if the quorum is at risk.
+    pub(crate) fn headline(&self) -> String {
+        let mut text = self.words();
+        if self.is_at_risk() {
+            text.push_str(", but no further node may fail");
+            if self.partitions > 1 {
+                let _ = write!(
+                    text,
+                    " in {} of {} partitions",
+                    self.partitions_at_risk, self.partitions
+                );
+            }
+        }
+        text
+    }
+
+    /// Returns whether there is a quorum, but some node grants no locks, and the next such node would end the quorum.
+    pub(crate) fn is_at_risk(&self) -> bool {
+        self.is_quorum() && self.partitions_at_risk > 0
+    }
+
     /// Returns whether a quorum can grant locks now.
     pub(crate) fn is_quorum(&self) -> bool {
         self.quorum_in == Some(Duration::ZERO)
@@ -166,6 +184,20 @@ impl Verdict {
             exit::NO_QUORUM
         }
     }
+}
+
+fn count_ready(lines: &[Line]) -> usize {
+    lines
+        .iter()
+        .filter_map(Line::ready_in)
+        .filter(Duration::is_zero)
+        .count()
+}
+
+/// Returns whether just a quorum of this node set grants locks. A set of one or two nodes never had a node to spare.
+fn has_used_up_spare_nodes(lines: &[Line]) -> bool {
+    let quorum = nodes::quorum(lines.len());
+    quorum < lines.len() && count_ready(lines) == quorum
 }
 
 /// Returns the time until a quorum of these nodes, which form one node set, can grant locks. `None` if too few ever will.
@@ -278,7 +310,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         text,
         "{up} of {} nodes up, {needed}: {}",
         lines.len(),
-        verdict.words()
+        verdict.headline()
     );
     let advice = guard::advice(
         lines.iter().filter_map(|line| line.fault.as_ref()),
@@ -309,5 +341,46 @@ fn is_misconfigured(line: &Line) -> bool {
     match &line.fault {
         Some(Fault::Unfit(unfit)) => !unfit.is_passing() && !matches!(unfit, Unfit::OtherPartitions { .. }),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each text is a partition, with `+` for a node that grants locks, and `-` for one that does not.
+    fn headline(partitions: &[&str]) -> String {
+        let lines = partitions.iter().enumerate().flat_map(|(partition, nodes)| {
+            nodes.chars().map(move |node| Line {
+                node: String::new(),
+                partition,
+                up: true,
+                fault: (node == '-').then_some(Fault::OutOfMemory),
+                was_used: true,
+                key_prefix: String::new(),
+                warnings: Vec::new(),
+                write: None,
+            })
+        });
+        Verdict::of(&Vec::from_iter(lines)).headline()
+    }
+
+    #[test]
+    fn the_headline_warns_only_if_the_last_spare_node_is_gone() {
+        for nodes in ["+", "++", "+++", "++++-"] {
+            assert_eq!(headline(&[nodes]), "quorum", "{nodes}");
+        }
+        for nodes in ["++-", "+++-", "+++--"] {
+            assert_eq!(
+                headline(&[nodes]),
+                "quorum, but no further node may fail",
+                "{nodes}"
+            );
+        }
+        assert_eq!(
+            headline(&["+++", "-++"]),
+            "quorum, but no further node may fail in 1 of 2 partitions"
+        );
+        assert_eq!(headline(&["+--", "-++"]), "NO QUORUM in 1 of 2 partitions");
     }
 }

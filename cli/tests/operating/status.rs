@@ -3,6 +3,7 @@
 use quorlock::testbed::Testbed;
 use serde_json::Value as Json;
 
+use super::exporter::{exporter, get};
 use crate::support::{eventually, finish, text, with};
 use crate::{one_node, testbed};
 
@@ -53,6 +54,33 @@ async fn read_only_nodes_do_not_form_quorum() {
         set(&testbed, 2, setting, usual).await;
     }
     assert_eq!(status(&urls, &[]).await.0, Some(0));
+}
+
+#[tokio::test]
+async fn headlines_warn_once_no_further_node_may_fail() {
+    let testbed = Testbed::start(5).await.unwrap();
+    let urls = testbed.urls();
+    let (_exporter, url) = exporter(&urls, "127.0.0.1:0").await;
+    let cases = [
+        ("good", "quorum"),
+        ("warning", "quorum, but no further node may fail"),
+    ];
+    for (node, (class, words)) in testbed.nodes().iter().zip(cases) {
+        node.kill().await.unwrap();
+        for command in ["status", "top"] {
+            let output = finish(with(&urls, &[command])).await;
+            let shown = text(&output.stdout);
+            assert_eq!(output.status.code(), Some(0), "{shown}");
+            assert!(shown.contains(&format!("3 needed: {words}\n")), "{shown}");
+        }
+        assert_eq!(status(&urls, &[]).await.1["verdict"], "quorum");
+        let headline = format!("<h1>quorlock: <span class=\"{class}\">{words}</span>");
+        eventually("the page has its headline", async || {
+            get(&url, "/").await.1.contains(&headline)
+        })
+        .await;
+        assert_eq!(get(&url, "/healthz").await, (200, "quorum\n".to_owned()));
+    }
 }
 
 /// The disk of a quorum of nodes is not writable.

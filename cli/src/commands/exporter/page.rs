@@ -20,10 +20,10 @@ const HEAD: &str = "<!doctype html>
 <html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">
 <meta http-equiv=\"refresh\" content=\"15\"><title>quorlock</title>
 <style>
-:root { color-scheme: light dark; --good: #0a7d33; --bad: #c21f1f; --line: #8885; }
+:root { color-scheme: light dark; --good: #0a7d33; --warning: #9a6700; --bad: #c21f1f; --line: #8885; }
 body { font: 15px/1.45 system-ui, sans-serif; margin: 1rem auto; max-width: 70rem; padding: 0 1rem; }
 h1 { font-size: 1.3rem; } h2 { font-size: 1.05rem; margin: 1.5rem 0 .4rem; }
-.good { color: var(--good); } .bad { color: var(--bad); }
+.good { color: var(--good); } .warning { color: var(--warning); } .bad { color: var(--bad); }
 ul { list-style: none; margin: 0; padding: 0; }
 li { border-top: 1px solid var(--line); padding: .45rem 0; overflow-wrap: anywhere; }
 table { border-collapse: collapse; width: 100%; }
@@ -35,7 +35,7 @@ tbody tr { border-top: 1px solid var(--line); }
   td { display: block; padding: 0; } td:nth-child(-n+2) { display: inline-block; padding-right: .6rem; }
 }
 small { opacity: .75; }
-@media (prefers-color-scheme: dark) { :root { --good: #52d07f; --bad: #ff7b72; } }
+@media (prefers-color-scheme: dark) { :root { --good: #52d07f; --warning: #f0b429; --bad: #ff7b72; } }
 </style></head><body>
 ";
 
@@ -84,7 +84,11 @@ pub(super) fn html(survey: &Survey) -> String {
 
 /// Says whether the nodes grant locks, how many jobs need attention, and whether jobs may be missing.
 fn headline(survey: &Survey, verdict: &Verdict) -> String {
-    let mut parts = vec![coloured(verdict.is_quorum(), &verdict.words())];
+    let mut parts = vec![if verdict.is_at_risk() {
+        span("warning", &verdict.headline())
+    } else {
+        coloured(verdict.is_quorum(), &verdict.headline())
+    }];
     if let Some(jobs) = &survey.locks.jobs {
         let counts = [(jobs.failed, "failed job"), (jobs.overdue, "overdue job")];
         let troubles = counts.into_iter().filter(|(count, _)| *count > 0);
@@ -221,7 +225,10 @@ fn lock_item(lock: &Inspection) -> String {
 }
 
 fn coloured(is_good: bool, text: &str) -> String {
-    let class = if is_good { "good" } else { "bad" };
+    span(if is_good { "good" } else { "bad" }, text)
+}
+
+fn span(class: &str, text: &str) -> String {
     format!("<span class=\"{class}\">{}</span>", escape_html(text))
 }
 

@@ -24,6 +24,7 @@ use crate::survey::node_states::Verdict;
 use crate::survey::surveyor::Survey;
 
 const GOOD: Style = Style::new().fg(Color::Green);
+const WARNING: Style = Style::new().fg(Color::Yellow);
 const BAD: Style = Style::new().fg(Color::Red);
 const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
@@ -65,7 +66,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let verdict = Verdict::of(&survey.nodes);
     let count = counted(survey.nodes.len(), "node");
     let needed = verdict.needed();
-    let headline = format!("quorlock: {} ({count}, {needed})", verdict.words());
+    let headline = format!("quorlock: {} ({count}, {needed})", verdict.headline());
     let head_lines = fit::wrap(&headline, columns);
     let unread = escape_control_characters(&survey.describe_unread_nodes());
     let mut lock_lines = fit::limit(fit::wrap(&unread, columns), MAX_UNREAD_NODE_LINES);
@@ -89,7 +90,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
         Constraint::Min(2),
     ])
     .areas(body);
-    let head_style = style(verdict.is_quorum());
+    let head_style = if verdict.is_at_risk() {
+        WARNING
+    } else {
+        style(verdict.is_quorum())
+    };
     frame.render_widget(Paragraph::new(head_lines).style(head_style), head);
     draw_nodes(frame, node_area, survey, state, widths);
     frame.render_widget(Paragraph::new(explanations), explanation_area);
