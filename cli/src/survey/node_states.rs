@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use quorlock::cli::{FaultExt, RedlockExt};
+use quorlock::cli::{FaultExt, GUARD_CAUSES, GuardAdvice, RedlockExt, guard_pause, seconds};
 use quorlock::node::{Fault, Unfit, Warning};
 use quorlock::{NodeStatus, Redlock};
 use serde_json::{Value, json};
 
-use crate::connect::{guard, nodes};
+use crate::connect::nodes;
 use crate::exit;
-use crate::output::format::{millis, short};
+use crate::output::format::millis;
 
 /// The health of one node: one line in the output of `quorlock status`.
 pub(crate) struct Line {
@@ -83,6 +83,8 @@ pub(crate) struct Verdict {
     pub(crate) ready: usize,
     /// The time until every partition has a quorum that can grant locks. `None` if waiting will not produce a quorum.
     quorum_in: Option<Duration>,
+    /// Whether refused logins alone prevent a quorum.
+    is_login_refused: bool,
 }
 
 impl Verdict {
@@ -92,6 +94,10 @@ impl Verdict {
         // Each partition needs its own quorum, so take the longest wait. If any partition will not reach a quorum, the result is
         // `None`.
         let longest = times.iter().copied().reduce(|one, other| Some(one?.max(other?)));
+        let refusals = lines
+            .iter()
+            .filter(|line| matches!(line.fault, Some(Fault::Auth { .. })))
+            .count();
         Verdict {
             quorum: nodes::quorum(lines.len() / times.len().max(1)),
             partitions: times.len(),
@@ -100,6 +106,7 @@ impl Verdict {
             up: lines.iter().filter(|line| line.up).count(),
             ready: count_ready(lines),
             quorum_in: longest.flatten(),
+            is_login_refused: refusals > 0 && lines.len() - refusals < nodes::quorum(lines.len()),
         }
     }
 
@@ -128,24 +135,15 @@ impl Verdict {
     }
 
     pub(crate) fn words(&self) -> String {
+        let place = match self.partitions {
+            0 | 1 => String::new(),
+            all => format!(" in {} of {all} partitions", self.unready_partitions),
+        };
         match self.quorum_in {
             Some(Duration::ZERO) => "quorum".to_owned(),
-            time if self.partitions > 1 => {
-                let which = format!("in {} of {} partitions", self.unready_partitions, self.partitions);
-                match time {
-                    Some(time) => format!(
-                        "NO QUORUM YET {which}: every partition has a quorum in {} (restart guard)",
-                        short(time)
-                    ),
-                    None => format!("NO QUORUM {which}"),
-                }
-            }
-            Some(time) => format!(
-                "NO QUORUM YET: {} locks now, a quorum does in {} (restart guard)",
-                self.describe_ready_nodes(),
-                short(time)
-            ),
-            None if self.ready == self.up => "NO QUORUM".to_owned(),
+            Some(time) => format!("NO QUORUM YET{place}: {}", guard_pause(time, false)),
+            None if self.is_login_refused => format!("NO QUORUM{place}: the nodes refused the login"),
+            None if self.partitions > 1 || self.ready == self.up => format!("NO QUORUM{place}"),
             None => format!("NO QUORUM: {} locks now", self.describe_ready_nodes()),
         }
     }
@@ -287,7 +285,15 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         if verdict.partitions > 1 {
             let _ = write!(text, "partition {}, ", line.partition);
         }
-        let _ = writeln!(text, "{}: {}", line.node, line.words());
+        // The guard is explained once, below the verdict.
+        let guard = line
+            .ready_in()
+            .filter(|_| line.fault.as_ref().is_some_and(Fault::is_restart_guard));
+        let state = guard.map_or_else(
+            || line.words(),
+            |time| format!("up, restart guard: {} left", seconds(time)),
+        );
+        let _ = writeln!(text, "{}: {state}", line.node);
         for warning in line.shown_warnings() {
             if verdict.partitions == 1 && nodes_by_warning[warning.text.as_str()].len() == 1 {
                 let _ = writeln!(text, "  warning: {warning}");
@@ -312,13 +318,18 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         lines.len(),
         verdict.headline()
     );
-    let advice = guard::advice(
+    let advice = GuardAdvice::of(
         lines.iter().filter_map(|line| line.fault.as_ref()),
         lines.iter().any(|line| line.was_used),
         lines.first().map_or("", |line| &line.key_prefix),
     );
-    if !verdict.is_quorum() && !advice.is_empty() {
-        let _ = writeln!(text, "the restart guard ends by itself{advice}");
+    if let Some(advice) = advice {
+        let next_step = if verdict.is_quorum() {
+            "It ends by itself".to_owned()
+        } else {
+            advice.all_remedies()
+        };
+        let _ = writeln!(text, "The restart guard follows {GUARD_CAUSES}. {next_step}.");
     }
     if lines.iter().any(is_misconfigured) {
         let _ = writeln!(

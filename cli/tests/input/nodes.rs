@@ -128,6 +128,11 @@ async fn a_wrong_password_is_named_but_not_shown() {
         assert!(!said.contains("out of reach"), "{said}");
         assert!(!said.contains("wRoNg"), "{said}");
     }
+    let shown = text(&finish(with(&[url], &["status"])).await.stdout);
+    assert!(
+        shown.contains("NO QUORUM: the nodes refused the login"),
+        "{shown}"
+    );
     // The command does not learn the right password, either.
     let arguments = ["run", "-vvv", "--node", &testbed.urls()[0], "r", "--", "env"];
     let output = finish(with(&[], &arguments)).await;

@@ -158,14 +158,12 @@ async fn status_reports_guarded_nodes() {
     let shown = text(&output.stdout);
     assert_eq!(output.status.code(), Some(69), "{shown}");
     let node = testbed.nodes()[0].addr();
+    assert!(shown.contains(&format!("{node}: up, restart guard: ")), "{shown}");
     assert!(
-        shown.contains(&format!("{node}: up, but grants no locks for another ")),
+        shown.contains("3 of 3 nodes up, 2 needed: NO QUORUM YET: no locks for another "),
         "{shown}"
     );
-    assert!(
-        shown.contains("3 of 3 nodes up, 2 needed: NO QUORUM YET: 0 of them grant locks now"),
-        "{shown}"
-    );
+    assert_eq!(shown.matches("flush or failover").count(), 1, "{shown}");
     assert!(!shown.contains("appendonly"), "{shown}");
     let warnings = Vec::from_iter(shown.lines().filter(|line| line.contains("maxmemory-policy is")));
     assert_eq!(warnings.len(), 1, "{shown}");
