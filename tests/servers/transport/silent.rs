@@ -115,7 +115,7 @@ async fn silent_node_is_not_blamed_for_closing_the_connection() {
     let error = redlock.lock("x").ttl(HOUR).try_acquire().await.unwrap_err();
     assert_eq!(
         only_fault(&error).to_string(),
-        "connection lost: no answer for too long, so the connection was given up by this client"
+        "no answer for too long, so the connection was given up by this client"
     );
 }
 

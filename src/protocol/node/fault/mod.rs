@@ -60,7 +60,7 @@ pub enum Fault {
         after: Duration,
     },
     /// The connection ended before the answer. The request may have been executed.
-    #[error("{CONNECTION_LOST}: {reason}")]
+    #[error("{}", reason.describe_loss())]
     ConnectionLost {
         /// The transport's error.
         reason: Reason,
