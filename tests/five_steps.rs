@@ -112,7 +112,7 @@ async fn step_5_tokens_rise_across_changing_majorities() {
 }
 
 /// Starts five masters that log each command, and connects a client that does not renew its leases.
-/// `make test` runs the steps a second time, through fred.
+/// `make thorough` runs the steps a second time, through fred.
 async fn five_masters() -> (Testbed, Redlock) {
     let servers = Testbed::builder().nodes(5).proxies(true);
     let servers = servers

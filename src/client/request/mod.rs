@@ -125,7 +125,9 @@ impl<R> LockRequest<R> {
         {
             let effect = if settings.has_long_keys() {
                 let time = settings.key_ttl;
-                format!(" only for the lease, which is renewed. The keys get {time:?}, so a crash blocks the lock for that long")
+                format!(
+                    " only for the lease, which is renewed. The keys get {time:?}, so a crash blocks the lock for that long"
+                )
             } else {
                 ", and the lease is renewed while it is held".to_owned()
             };
