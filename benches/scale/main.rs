@@ -1,8 +1,8 @@
 //! How the cost of one node grows with a fleet: with its idle clients, and with the waiters for one name.
-//! Also whether a distant semaphore keeps up with its calls.
+//! Also whether a distant semaphore keeps up with its calls, and how quickly finished work is skipped.
 //!
-//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters|permits] [--json FILE]`. It needs Linux, and takes about four
-//! minutes. `docs/reference/benchmarks/README.md` has the results.
+//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters|permits|finished] [--json FILE]`. It needs Linux, and takes
+//! about five minutes. `docs/reference/benchmarks/README.md` has the results.
 //!
 //! Each row has servers of its own. Light rows run at the same time, and a row that can saturate a core runs alone.
 //! All clients share one thread. The servers' work without those clients is subtracted. A `lead` is an election
@@ -12,6 +12,7 @@
 mod common;
 
 mod clients;
+mod finished_work;
 mod idle;
 mod meter;
 mod permits;
@@ -26,7 +27,7 @@ use common::report::{Report, Row, caveat};
 use common::{Outcome, info};
 use idle::Setup;
 
-const PARTS: [&str; 3] = ["idle", "waiters", "permits"];
+const PARTS: [&str; 4] = ["idle", "waiters", "permits", "finished"];
 /// The numbers of clients, in groups that run at the same time.
 const IDLE: &[&[(Setup, usize)]] = &[
     &[(Setup::Defaults, 1_000)],
@@ -41,6 +42,8 @@ const IDLE: &[&[(Setup, usize)]] = &[
 ];
 const WAITERS: &[&[usize]] = &[&[8, 64, 256], &[1_000]];
 const CLIENTS_OF_SEMAPHORE: [usize; 2] = [1, 4];
+/// The round trip in milliseconds, and the number of clients.
+const CALLERS_OF_FINISHED_WORK: [(u64, usize); 4] = [(2, 1), (2, 8), (20, 1), (20, 8)];
 
 #[derive(Clone, Copy)]
 struct Times {
@@ -108,6 +111,18 @@ async fn main() -> Outcome {
         let rows = try_join_all(measurements).await?.into_iter();
         let rows = rows.map(|measured| measured.into_row(&mut report)).collect();
         report.table("a distant semaphore after a burst", "clients", rows);
+    }
+    if runs("finished") {
+        let measurements = CALLERS_OF_FINISHED_WORK.map(|(round_trip, count)| {
+            finished_work::measure(Duration::from_millis(round_trip), scaled(count), times)
+        });
+        let rows = try_join_all(measurements).await?.into_iter();
+        let rows = rows.map(|measured| measured.into_row(&mut report)).collect();
+        report.table(
+            "a call for finished work, at 50 calls a second",
+            "round trip: clients",
+            rows,
+        );
     }
     let figures = report.finish();
     if let Some(file) = value_of("--json") {
