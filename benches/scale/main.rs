@@ -1,8 +1,8 @@
 //! How the cost of one node grows with a fleet: with its idle clients, and with the waiters for one name.
 //! Also whether a distant semaphore keeps up with its calls, and how quickly finished work is skipped.
 //!
-//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters|permits|finished] [--json FILE]`. It needs Linux, and takes
-//! about five minutes. `docs/reference/benchmarks/README.md` has the results.
+//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters|permits|finished] [--json FILE]`.
+//! It needs Linux, and takes about five minutes. `docs/reference/benchmarks/README.md` has the results.
 //!
 //! Each row has servers of its own. Light rows run at the same time, and a row that can saturate a core runs alone.
 //! All clients share one thread. The servers' work without those clients is subtracted. A `lead` is an election

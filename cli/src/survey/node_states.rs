@@ -76,7 +76,8 @@ pub(crate) struct Verdict {
     partitions: usize,
     /// How many partitions have no quorum now.
     unready_partitions: usize,
-    /// How many partitions have a node that grants no locks, and would lose their quorum with one more such node.
+    /// How many partitions have a node that grants no locks, and would lose their quorum with one more such
+    /// node.
     partitions_at_risk: usize,
     up: usize,
     /// How many nodes can grant locks now.
@@ -164,7 +165,8 @@ impl Verdict {
         text
     }
 
-    /// Returns whether there is a quorum, but some node grants no locks, and the next such node would end the quorum.
+    /// Returns whether there is a quorum, but some node grants no locks, and the next such node would end the
+    /// quorum.
     pub(crate) fn is_at_risk(&self) -> bool {
         self.is_quorum() && self.partitions_at_risk > 0
     }
@@ -192,7 +194,8 @@ fn count_ready(lines: &[Line]) -> usize {
         .count()
 }
 
-/// Returns whether just a quorum of this node set grants locks. A set of one or two nodes never had a node to spare.
+/// Returns whether just a quorum of this node set grants locks. A set of one or two nodes never had a node to
+/// spare.
 fn has_used_up_spare_nodes(lines: &[Line]) -> bool {
     let quorum = nodes::quorum(lines.len());
     quorum < lines.len() && count_ready(lines) == quorum

@@ -26,8 +26,8 @@ use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
 
 const LOG_TARGET: &str = module_path!();
-/// How long a call for work that is done once waits behind a rival, before it reads the completion mark (L5). A
-/// shorter wait normally ends with the lock, and the holder reads the mark anyway.
+/// How long a call for work that is done once waits behind a rival, before it reads the completion mark (L5).
+/// A shorter wait normally ends with the lock, and the holder reads the mark anyway.
 const EARLY_READ_DELAY: Duration = Duration::from_millis(50);
 
 /// How the wait of a call for work that is done once has ended.
@@ -266,9 +266,10 @@ impl LockRequest<One> {
     /// and marks the period as done if `work` returns `Ok`. During an outage, the read and the write of that mark are each repeated for up to
     /// ten seconds.
     ///
-    /// Callers of finished work do not wait for each other: a call that has waited for 50 ms behind another reads the mark without the
-    /// lock, and returns `None` if the work is done. If the lock is still held when the wait ends, the call reads the mark again, for a
-    /// second at most. It fails with [`AcquireError::Held`] unless the work is done by then.
+    /// Callers of finished work do not wait for each other: a call that has waited for 50 ms behind another
+    /// reads the mark without the lock, and returns `None` if the work is done. If the lock is still held
+    /// when the wait ends, the call reads the mark again, for a second at most. It fails with
+    /// [`AcquireError::Held`] unless the work is done by then.
     ///
     /// Periods are counted from 1970, in UTC: see [`Period`]. Use the same length for a resource everywhere. The work runs again if it
     /// fails, if the lease is lost, or if the nodes lose their data. [`min_hold`](Self::min_hold) applies only if the work runs. The
@@ -437,8 +438,8 @@ impl LockRequest<One> {
         }))
     }
 
-    /// Acquires the lock, unless a read behind a rival finds the work done (L5). The call began at `started`, which
-    /// was `wall_time` by this host's clock.
+    /// Acquires the lock, unless a read behind a rival finds the work done (L5). The call began at `started`,
+    /// which was `wall_time` by this host's clock.
     async fn acquire_unless_done(
         &self,
         occurrence: &Occurrence,

@@ -42,8 +42,8 @@ pub(crate) struct Delays {
 
 /// Lets a caller end its acquire's wait, if it finds that it no longer needs the lock (L5).
 ///
-/// Dropping the acquire would abandon an attempt in flight, and the queue would take the caller for one that has
-/// timed out (O7).
+/// Dropping the acquire would abandon an attempt in flight, and the queue would take the caller for one that
+/// has timed out (O7).
 #[derive(Default)]
 pub(crate) struct EarlyExit {
     /// The acquire has met a holder or another waiter.

@@ -121,7 +121,8 @@ fn steady_calls(seed: u64, ledger: SharedLedger) {
     let marked = job.finished.get().unwrap() + round_trip;
     let later_calls = calls.iter().filter(|(arrival, _)| *arrival > marked);
     let longest = later_calls.map(|(_, took)| *took).max().unwrap();
-    // A parked attempt takes up to 250 ms and two round trips. A call may also get the lock just before its read ends.
+    // A parked attempt takes up to 250 ms and two round trips. A call may also get the lock just before its
+    // read ends.
     assert!(longest <= READ_DELAY + 250 + 10 * round_trip, "{longest} ms");
     assert_no_lock_or_queue_is_left(&mut world);
 }
@@ -144,8 +145,8 @@ fn skipping_calls_do_not_count_as_cancelled() {
     assert!(!log.text().contains("quorlock::overload"), "{}", log.text());
 }
 
-/// A call for finished work waits behind a holder, and an ordinary call waits behind it. The holder releases `hold`
-/// milliseconds after the first of those calls began. Returns how long that call has taken.
+/// A call for finished work waits behind a holder, and an ordinary call waits behind it. The holder releases
+/// `hold` milliseconds after the first of those calls began. Returns how long that call has taken.
 fn skip_between_holder_and_waiter(is_same_client: bool, hold: u64) -> u64 {
     const ONE_WAY: u64 = 2;
     let mut world = new_world(0, 3, Rc::default());

@@ -128,7 +128,8 @@ fn a_call_does_not_wait_for_a_server_that_is_known_to_hang() {
     }
 }
 
-/// The client gives up a silent connection just when its request times out. A busy caller notices both together.
+/// The client gives up a silent connection just when its request times out. A busy caller notices both
+/// together.
 #[test]
 fn a_request_to_a_hung_server_reports_its_timeout_however_late_the_caller_runs() {
     // The timeout of a read, and of an acquire with the TTL below.

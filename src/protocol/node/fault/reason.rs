@@ -143,8 +143,8 @@ impl Reason {
         Reason::new(finding, causes.copied().collect(), self.advice().to_vec())
     }
 
-    /// Describes a connection that was lost for this reason. After a silence, the words "connection lost" would make
-    /// the user look for a fault in the network.
+    /// Describes a connection that was lost for this reason. After a silence, the words "connection lost"
+    /// would make the user look for a fault in the network.
     pub(super) fn describe_loss(&self) -> Reason {
         if self.causes().contains(&Cause::Silence) {
             self.clone()
@@ -278,11 +278,11 @@ impl Fault {
         ))
     }
 
-    /// Returns the timeout instead of this fault, if the request's connection was given up for its silence, and the
-    /// request has `waited` for its whole `timeout`.
+    /// Returns the timeout instead of this fault, if the request's connection was given up for its silence,
+    /// and the request has `waited` for its whole `timeout`.
     ///
-    /// The client gives up a silent connection after its longest request timeout (T4), so both timers are often due
-    /// together. The answer must not depend on which of them is noticed first.
+    /// The client gives up a silent connection after its longest request timeout (T4), so both timers are
+    /// often due together. The answer must not depend on which of them is noticed first.
     pub(crate) fn or_timeout(self, waited: Duration, timeout: Duration) -> Fault {
         match &self {
             Fault::ConnectionLost { reason }

@@ -239,9 +239,9 @@ async fn run_once_keeps_its_client_open_during_the_work() {
     assert_eq!(job.await.unwrap(), Some(true));
 }
 
-/// Runs a job whose lock is held, on nodes that give these answers to reads of the mark. Returns how the job has ended, after how many
-/// milliseconds, and how many reads it has sent.
-async fn run_refused_job(request_timeout: Duration, plans: [Plan; 3]) -> (&'static str, u128, usize) {
+/// Returns a client whose nodes refuse the lock, and give these answers to reads of the mark. Also returns
+/// the count of those reads.
+fn behind_holder(plans: [Plan; 3]) -> (Redlock, Arc<AtomicUsize>) {
     let reads = Arc::new(AtomicUsize::new(0));
     let counted = reads.clone();
     let nodes = scripted_nodes(3, move |node, action| match action {
@@ -253,7 +253,13 @@ async fn run_refused_job(request_timeout: Duration, plans: [Plan; 3]) -> (&'stat
         }
         _ => at_once(Ok(yes(action))),
     });
-    let redlock = redlock(&nodes, seeded());
+    (redlock(&nodes, seeded()), reads)
+}
+
+/// Runs a job whose lock is held, on nodes that give these answers to reads of the mark. Returns how the job
+/// has ended, after how many milliseconds, and how many reads it has sent.
+async fn run_refused_job(request_timeout: Duration, plans: [Plan; 3]) -> (&'static str, u128, usize) {
+    let (redlock, reads) = behind_holder(plans);
     let request = redlock.lock("job").within(Duration::ZERO);
     let job = request
         .node_budget(request_timeout)
@@ -308,21 +314,12 @@ async fn a_job_that_gets_its_lock_reads_its_mark_once() {
     assert_eq!(reads.load(Relaxed), 3);
 }
 
-/// Runs `calls` jobs at once, which wait for five seconds behind a holder. The nodes give this answer to reads of the
-/// mark. Returns how each job has ended and after how many milliseconds, and how many reads one node has got.
+/// Runs `calls` jobs at once, which wait for five seconds behind a holder. The nodes give this answer to
+/// reads of the mark. Returns how each job has ended and after how many milliseconds, and how many reads all
+/// have sent.
 async fn run_waiting_jobs(calls: usize, answer: Answer) -> (Vec<(&'static str, u128)>, usize) {
-    let reads = Arc::new(AtomicUsize::new(0));
-    let counted = reads.clone();
-    let nodes = scripted_nodes(3, move |node, action| match action {
-        Action::Acquire { .. } => at_once(Ok(REFUSED)),
-        Action::Mark { set } => {
-            assert_eq!(set, None, "only a holder writes");
-            counted.fetch_add(usize::from(node == 0), Relaxed);
-            at_once(answer.clone())
-        }
-        _ => at_once(Ok(yes(action))),
-    });
-    let (redlock, started) = (redlock(&nodes, seeded()), Instant::now());
+    let (redlock, reads) = behind_holder([(); 3].map(|()| at_once(answer.clone())));
+    let started = Instant::now();
     let job = async |_| {
         let request = redlock.lock("job").within(ms(5_000));
         let job = request.run_once(monday().attempts(NonZeroU8::MIN), async |_| Ok::<_, RunError>(()));
@@ -335,7 +332,7 @@ async fn run_waiting_jobs(calls: usize, answer: Answer) -> (Vec<(&'static str, u
 async fn waiting_jobs_are_skipped_after_50_ms_if_the_work_is_done() {
     assert_eq!(
         run_waiting_jobs(20, Ok(DONE)).await,
-        (vec![("skipped", 50); 20], 20)
+        (vec![("skipped", 50); 20], 20 * 3)
     );
 }
 
@@ -344,7 +341,7 @@ async fn waiting_jobs_read_the_mark_once_early_and_once_at_their_limit() {
     for answer in [Ok(Reply::Foreign), Ok(Reply::Missing), Ok(LAST_ATTEMPT), down()] {
         assert_eq!(
             run_waiting_jobs(20, answer.clone()).await,
-            (vec![("held", 5_000); 20], 2 * 20),
+            (vec![("held", 5_000); 20], 2 * 20 * 3),
             "{answer:?}"
         );
     }
