@@ -144,7 +144,7 @@ async fn bench_prints_plan_and_results() {
         "hand-over, 3",
         "\n  3 of 3 nodes",
         "\n  1 % of requests take ",
-        "A TTL of 1h is long enough.",
+        "A guard window of 30s is long enough.",
     ] {
         assert!(shown.contains(words), "{words}: {shown}");
     }

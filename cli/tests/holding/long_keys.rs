@@ -14,7 +14,10 @@ async fn hold_leaves_its_long_keys_in_an_outage_and_says_so() {
     node.proxy().unwrap().cut();
     let (code, stderr) = holder.end().await;
     assert_eq!(code, Some(79), "{stderr}");
-    assert!(stderr.contains("stays blocked for 600s"), "{stderr}");
+    assert!(
+        stderr.contains("The keys get 600s, so a crash blocks the lock"),
+        "{stderr}"
+    );
     assert!(stderr.contains("not confirmed"), "{stderr}");
     let millis = tell(node, &["PTTL", "quorlock:job"]).await.as_int().unwrap();
     assert!(millis > 300_000, "{millis}");

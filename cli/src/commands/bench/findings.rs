@@ -200,7 +200,8 @@ fn ttl_finding(results: &Results, voting: &[&MeasuredNode]) -> Option<BenchFindi
     Some(note(
         "node_budget",
         format!(
-            "{facts}. A TTL of {} is long enough.",
+            "{facts}. A {} of {} is long enough.",
+            plan.limit_of_leases(),
             format_duration(plan.lease_ttl)
         ),
     ))
@@ -211,11 +212,7 @@ fn ttl_finding(results: &Results, voting: &[&MeasuredNode]) -> Option<BenchFindi
 fn with_ttl_advice(plan: &Plan, facts: &str, took: Duration) -> String {
     let enough = quorlock::cli::setting_for_round_trip(took, plan.longest_lease_ttl);
     let timeout = format_duration(quorlock::cli::default_request_timeout(plan.lease_ttl));
-    let limit = if plan.lease_ttl < plan.args.ttl {
-        "guard window"
-    } else {
-        "TTL"
-    };
+    let limit = plan.limit_of_leases();
     let length = format_duration(plan.lease_ttl);
     format!(
         "{facts}, and with a {limit} of {length} the request timeout is {timeout} (a tenth of the {limit}). Use {enough}."

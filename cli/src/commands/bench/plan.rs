@@ -79,6 +79,15 @@ impl Plan {
         self.request_timeout = default_request_timeout(self.lease_ttl).min(self.lock_ttl / 2);
     }
 
+    /// Names the setting that decides `lease_ttl`.
+    pub(crate) fn limit_of_leases(&self) -> &'static str {
+        if self.lease_ttl < self.args.ttl {
+            "guard window"
+        } else {
+            "TTL"
+        }
+    }
+
     /// Returns the number of measurements: one of the round trips, one for each task count, and one of a contended lock.
     pub(crate) fn measurement_count(&self) -> usize {
         self.args.tasks.len() + 2
